@@ -32,6 +32,8 @@ export interface StreamOptions {
   readonly operation: string;
   /** Idle timeout while a response from the worker is expected. */
   readonly deadlineMs: number;
+  /** Whether to publish its waits. A read publishes those of each range instead. */
+  readonly publishesWaits?: boolean;
   /** Receives all messages except keep-alives and errors of the whole stream. */
   onMessage(message: Message): void;
   /** Called with each keep-alive, about once a second. It may send. */
@@ -49,7 +51,7 @@ export class ClientStream {
   readonly #tickMs: number;
   #tickedAt = performance.now();
   #heardAt = performance.now();
-  #waitStartMs = startWait();
+  #wait = startWait();
   #expecting = true;
   #ended = false;
   #hasHeard = false;
@@ -81,7 +83,7 @@ export class ClientStream {
     if (value && !this.#expecting) {
       this.#heardAt = performance.now();
       this.#ping = undefined;
-      this.#waitStartMs = startWait();
+      this.#wait = startWait();
     }
     this.#expecting = value;
   }
@@ -133,6 +135,7 @@ export class ClientStream {
 
   fail(error: WeirError): void {
     if (this.#ended) return;
+    this.#endWait();
     this.end({ cancel: true });
     this.#options.onFailure(error);
   }
@@ -153,6 +156,12 @@ export class ClientStream {
     }
   }
 
+  #endWait(): void {
+    if (this.#options.publishesWaits !== true) return;
+    if (this.#expecting) endWait(this.#wait, { cause: "worker" });
+    this.#wait = startWait();
+  }
+
   async #failAsAbsent(): Promise<void> {
     const { connection, clusterName, worker } = this.#options;
     const reason = this.#hasHeard ? notConnected : await absenceOf(connection, clusterName, worker);
@@ -168,9 +177,7 @@ export class ClientStream {
       const message = decodeMessage(body);
       const { header } = message;
       if (header.kind === "alive") return;
-      const ufsMs = header.kind === "data" ? (header.ufsMs ?? 0) : 0;
-      if (this.#expecting) endWait(this.#waitStartMs, { server: "worker", ufsMs });
-      this.#waitStartMs = startWait();
+      this.#endWait();
       if (header.kind === "error" && header.range === undefined) {
         this.fail(errorOf(header, `${operation} at worker ${worker}`));
       } else {

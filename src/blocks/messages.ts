@@ -167,11 +167,17 @@ export const header = union({
   done: { id: unsigned(), holders: list(worker), trouble: optional(text) },
   /**
    * Data of a read, whose payload is the parts in order. An empty part acknowledges a hint or a load.
-   * `ufsMs` is the time that the worker has waited for the UFS since the previous message.
+   * `ufsMs` is the time that their ranges have waited for the UFS since their previous parts.
    */
   data: { parts: list(part), ufsMs: appended(unsigned()) },
-  /** Ends the stream, or with `range` only that range of a read. */
-  error: { code: text, message: text, redirectTo: appended(worker), range: appended(unsigned()) },
+  /** Ends the stream, or with `range` only that range of a read. `ufsMs` is as in `data`. */
+  error: {
+    code: text,
+    message: text,
+    redirectTo: appended(worker),
+    range: appended(unsigned()),
+    ufsMs: appended(unsigned()),
+  },
   cancel: {},
   alive: {},
   put: putFields,

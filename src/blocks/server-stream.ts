@@ -4,7 +4,7 @@ import type { BlockConnection } from "./nats-connection/connection.ts";
 import { encodeMessage, errorHeader, type Header, type Message } from "./messages.ts";
 import { type Destination, lengthOf, type Part, sendParts } from "./read/send-parts.ts";
 import { minThreadBytes } from "./types.ts";
-import { takeUfsWaitMs, waitsForRateLimit } from "../lib/waits.ts";
+import { takeServerWaitMs, waitsForRateLimit } from "../lib/waits.ts";
 
 export interface SendingThreads {
   readonly maxThreads: number;
@@ -108,7 +108,7 @@ export class ServerStream {
   async sendParts(parts: readonly Part[], threads: SendingThreads | undefined): Promise<void> {
     this.signal.throwIfAborted();
     this.#sentAt = performance.now();
-    const destination = { inbox: this.#inbox, ufsMs: takeUfsWaitMs(this.signal) };
+    const destination = { inbox: this.#inbox, ufsMs: takeServerWaitMs(this.signal, "ufs") };
     const bytes = lengthOf(...parts);
     if (threads && threads.maxThreads > 0 && bytes >= minThreadBytes && parts.every(isShareable)) {
       if (this.#needsFlush) await this.#connection.flush();

@@ -3,8 +3,12 @@ import type { Clock } from "../lib/clock.ts";
 import { hasCode, type LeaseWait } from "../lib/errors.ts";
 import { policies } from "../lib/retry/policies.ts";
 import { Retry } from "../lib/retry/retry.ts";
+import { asWait } from "../lib/waits.ts";
 import { type Outages, OutageWait } from "../rpc/leader-discovery/outages.ts";
 import type { Waits } from "./session/waits.ts";
+
+export const forLock = { cause: "lock", isPrivate: true } as const;
+const forMasters = { cause: "master", isPrivate: true } as const;
 
 /** How long a client's call may wait: for the operation timeout, which an outage extends. */
 export interface RetryLimits {
@@ -38,13 +42,14 @@ export async function retryWhileBusy<T>(
         if (error.code === "LeaseConflict") wait.extend();
         queued = error.queued ?? queued;
         if (error.queued !== undefined && waits !== undefined && !isOver()) {
-          await waits.untilTurn(error.queued, gapCount, isOver);
+          await asWait(forLock, waits.untilTurn(error.queued, gapCount, isOver));
           wait.extend();
           continue;
         }
         const timeoutMs = endMs - clock.monotonicMs();
         retry ??= new Retry(policies.busy, { clock, timeoutMs, extension: wait });
-        if (await retry.again()) continue;
+        const paused = error.code === "LeaseConflict" ? forLock : forMasters;
+        if (await asWait(paused, retry.again())) continue;
       }
       if (queued !== undefined) waits?.leave(queued);
       throw error;

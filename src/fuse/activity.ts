@@ -4,13 +4,18 @@
  * Invariants
  * 1. Calls are only traced and formatted while the log has a reader.
  * 2. A slow reader's queue is bounded. Further lines are dropped, and their count is logged.
+ * 3. An ordinary user's log has only the calls with that user's uid.
  */
 import { constants } from "node:os";
 import { getSystemErrorName } from "node:util";
 import { type Clock, sleep } from "../lib/clock.ts";
 import { type AccessDetails, type AccessLine, roundTimes } from "../lib/access-log.ts";
+import { WeirError } from "../lib/errors.ts";
+import type { InodeId } from "../lib/ids.ts";
 import type { LatencyHistogram } from "../metrics/histogram.ts";
 import type { Metrics } from "../metrics/registry.ts";
+import type { Actor } from "../rpc/protocol/namespace.ts";
+import { CallWaits, type WatchedCall } from "./access-log/call-waits.ts";
 import { type PathSource, Tracer } from "./access-log/tracer.ts";
 import { printableJson } from "../lib/printable.ts";
 
@@ -19,6 +24,21 @@ interface Counters {
   errors: number;
   totalMs: number;
   longestMs: number;
+}
+
+/** The readers who see the same calls. */
+interface Audience {
+  readonly tracer: Tracer;
+  readonly logs: Set<AccessLog>;
+}
+
+/** A finished operation. `errno` is 0 or negative; `size` is the bytes transferred. */
+interface Outcome {
+  readonly startedMs: number;
+  readonly errno: number;
+  readonly size: number;
+  /** What `watch` returned at its start. Without this, it is not logged. */
+  readonly watched?: WatchedCall | undefined;
 }
 
 const errnoNames = new Map(
@@ -31,24 +51,27 @@ const errnoNames = new Map(
 const waitingLimitBytes = 1024 * 1024;
 /** A waiting reader gets lines in batches, because each of its reads is a FUSE request too. */
 const batchMs = 10;
+/** Bounds the memory that an ordinary user can make the mount spend. */
+const maxLogsPerUser = 8;
 
 export class Activity {
   /** Number of passthrough opens. Their reads bypass this process and are not counted. */
   passedFiles = 0;
   /** Number of requests that the fast path for data sets has answered. */
   fastRequests = 0;
-  /** Called when the access log gets a reader. */
+  /** Called when `traced` has changed. */
   onTracing: () => void = () => undefined;
   readonly #clock: Clock;
   readonly #sinceMs: number;
   readonly #kinds = new Map<string, Counters>();
   readonly #bytes = { read: 0, write: 0 };
-  readonly #readers = new Set<AccessLog>();
+  /** By the uid whose calls they see. */
+  readonly #audiences = new Map<number | "all", Audience>();
   readonly #durations: LatencyHistogram | undefined;
   /** Failed operations by errno name. */
   readonly #errors: Record<string, number> = { EIO: 0 };
   readonly #paths: PathSource | undefined;
-  #tracer: Tracer | undefined;
+  #waits: CallWaits | undefined;
 
   constructor(clock: Clock, metrics?: Metrics, paths?: PathSource) {
     this.#paths = paths;
@@ -64,8 +87,17 @@ export class Activity {
     return this.#clock.monotonicMs();
   }
 
-  get isTracing(): boolean {
-    return this.#tracer !== undefined;
+  /** The uids whose calls are being logged. */
+  get traced(): (number | "all")[] {
+    return [...this.#audiences.keys()];
+  }
+
+  /**
+   * Begins to collect a call's waits, if the log has a reader. That includes the calls that no reader
+   * may see, whose waits could otherwise not be told from those of the others.
+   */
+  watch(operation: string, inode: InodeId): WatchedCall | undefined {
+    return this.#waits?.watch(inode, { isRead: operation === "read" });
   }
 
   /** Counts a finished operation. `errno` is 0 or negative; `size` is the bytes transferred. */
@@ -83,14 +115,12 @@ export class Activity {
   }
 
   /** Like `count`, and also logs the operation. */
-  done(
-    operation: string,
-    { startedMs, errno, size }: { startedMs: number; errno: number; size: number },
-    details: () => AccessDetails,
-  ): void {
+  done(operation: string, outcome: Outcome, details: () => AccessDetails): void {
+    const { startedMs, errno, size, watched } = outcome;
+    const times = watched?.times();
     const ms = this.nowMs() - startedMs;
     this.count(operation, { ms, errno, size });
-    if (this.#tracer === undefined) return;
+    if (times === undefined) return;
     const call = {
       time: new Date(this.#clock.wallMs()).toISOString(),
       operation,
@@ -99,11 +129,14 @@ export class Activity {
       result: errno === 0 ? "ok" : getSystemErrorName(errno),
       ms,
     };
-    this.#tracer.trace(call, ms, (trace) => {
-      const line: AccessLine = { ...call, ...trace };
-      const text = Buffer.from(`${printableJson(JSON.stringify(line, roundTimes))}\n`);
-      for (const reader of this.#readers) reader.take(text);
-    });
+    for (const key of ["all", call.uid] as const) {
+      const audience = key === undefined ? undefined : this.#audiences.get(key);
+      audience?.tracer.trace(call, (trace) => {
+        const line: AccessLine = { ...call, ...trace, ...times };
+        const text = Buffer.from(`${printableJson(JSON.stringify(line, roundTimes))}\n`);
+        for (const log of audience.logs) log.take(text);
+      });
+    }
   }
 
   /** Returns JSON lines: mount totals merged with `more`, then one line per operation. */
@@ -124,23 +157,37 @@ export class Activity {
     return [mount, ...operations].map((line) => `${JSON.stringify(line)}\n`).join("");
   }
 
-  /** Opens a log of all subsequent operations. */
-  openLog(): AccessLog {
-    this.#tracer ??= new Tracer(this.#paths);
-    this.onTracing();
+  /**
+   * Opens a log of the operations that begin from now on: a user's own, or all for the superuser.
+   * @throws WeirError `Busy` if the user has too many open
+   */
+  openLog(reader: Actor): AccessLog {
+    const key = reader === "superuser" ? "all" : reader.uid;
+    const { logs } = this.#audiences.getOrInsertComputed(key, () => ({
+      tracer: new Tracer(this.#paths, reader),
+      logs: new Set(),
+    }));
+    if (key !== "all" && logs.size >= maxLogsPerUser) {
+      const reason = `uid ${key} has it open ${maxLogsPerUser} times`;
+      throw new WeirError("Busy", `Cannot open the access log: ${reason}`);
+    }
     const log = new AccessLog(() => {
-      this.#readers.delete(log);
-      if (this.#readers.size > 0) return;
-      this.#tracer?.close();
-      this.#tracer = undefined;
+      if (!logs.delete(log) || logs.size > 0) return;
+      this.#audiences.delete(key);
+      this.onTracing();
+      if (this.#audiences.size > 0) return;
+      this.#waits?.close();
+      this.#waits = undefined;
     });
-    this.#readers.add(log);
+    logs.add(log);
+    this.#waits ??= new CallWaits();
+    this.onTracing();
     return log;
   }
 
   /** Signals end of file to all log readers. */
   close(): void {
-    for (const reader of this.#readers) reader.close();
+    for (const { logs } of this.#audiences.values()) for (const log of logs) log.close();
   }
 
   #enter(operation: string): Counters {

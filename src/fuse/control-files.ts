@@ -1,6 +1,7 @@
 /**
  * The read-only control files `.weir/stats` and `.weir/accesslog` in the root of a mount. They can
- * be looked up by name but do not appear in listings of the root.
+ * be looked up by name but do not appear in listings of the root. Root and the mount's owner get the
+ * log of all calls, and other users that of their own.
  *
  * Invariant: a real entry named `.weir` takes precedence and hides the control files.
  */
@@ -43,6 +44,8 @@ export interface ControlFilesOptions {
   readonly activity: Activity;
   /** Enables the access log. Requires a transport where every read bypasses the page cache. */
   readonly hasLog: boolean;
+  /** Whether all callers count as root, as on an id-mapped mount. */
+  readonly hidesCallers?: boolean;
   /** Returns additional fields for `.weir/stats`. */
   readonly more: () => Readonly<Record<string, unknown>>;
 }
@@ -68,7 +71,7 @@ export class ControlFiles extends DerivedFiles {
   ): Promise<FileStatus> {
     if (parent === directoryInode) {
       const inode = Object.hasOwn(inodes, name) ? inodes[name as keyof typeof inodes] : undefined;
-      if (inode !== undefined && this.#has(inode)) return statusOf(inode);
+      if (inode !== undefined && this.#has(inode)) return this.#statusOf(inode);
       throw new WeirError(
         "NotFound",
         `Cannot find "${name}" in "${directoryName}": it does not exist`,
@@ -88,7 +91,7 @@ export class ControlFiles extends DerivedFiles {
   }
 
   override async getStatus(inode: InodeId): Promise<FileStatus> {
-    return isControlFile(inode) ? statusOf(inode) : this.below.getStatus(inode);
+    return isControlFile(inode) ? this.#statusOf(inode) : this.below.getStatus(inode);
   }
 
   override async isWithin(
@@ -106,7 +109,7 @@ export class ControlFiles extends DerivedFiles {
 
   async *#own(after = ""): AsyncGenerator<DirectoryEntry> {
     for (const [name, inode] of Object.entries(inodes).sort()) {
-      if (name > after && this.#has(inode)) yield { name, status: statusOf(inode) };
+      if (name > after && this.#has(inode)) yield { name, status: this.#statusOf(inode) };
     }
   }
 
@@ -115,14 +118,9 @@ export class ControlFiles extends DerivedFiles {
     if (options.write || options.truncate === true) throw readOnlyError();
     const { activity, more } = this.#options;
     if (inode === inodes.accesslog) {
-      // Under `all_squash`, the kernel does not check the file's mode.
-      if (this.#caller !== "superuser" && ![0, statusOf(inode).uid].includes(this.#caller.uid)) {
-        throw new WeirError(
-          "PermissionDenied",
-          "Cannot read the access log: only root and the mount's owner may",
-        );
-      }
-      const log = activity.openLog();
+      const caller = this.#caller;
+      const seesAll = caller === "superuser" || [0, process.getuid?.()].includes(caller.uid);
+      const log = activity.openLog(seesAll ? "superuser" : caller);
       return readOnlyHandle(
         inode,
         (target) => log.read(target),
@@ -171,6 +169,12 @@ export class ControlFiles extends DerivedFiles {
     return inode;
   }
 
+  #statusOf(inode: InodeId): FileStatus {
+    // Without the callers' ids, everybody would get the log of all. Only the kernel can prevent that.
+    const isRestricted = inode === inodes.accesslog && this.#options.hidesCallers === true;
+    return isRestricted ? { ...statusOf(inode), mode: 0o400 } : statusOf(inode);
+  }
+
   #has(inode: InodeId): boolean {
     return inode !== inodes.accesslog || this.#options.hasLog;
   }
@@ -190,8 +194,7 @@ function statusOf(inode: InodeId): FileStatus {
     inode,
     parent: isDirectory ? rootInodeId : undefined,
     kind: isDirectory ? "directory" : "file",
-    // The log reveals other users' file names, so only the mount's owner may read it.
-    mode: isDirectory ? 0o555 : inode === inodes.accesslog ? 0o400 : 0o444,
+    mode: isDirectory ? 0o555 : 0o444,
     uid: process.getuid?.() ?? 0,
     gid: process.getgid?.() ?? 0,
     size: inode === inodes.stats ? statsBytes : 0,

@@ -145,9 +145,11 @@ async function main(): Promise<void> {
     threads: client.threads,
     keepsDeadMount: values["keep-dead-mount"],
     metrics: monitor.metrics,
-    pathOf: async (inode) => {
+    pathOf: async (inode, caller) => {
       const brief = { deadlineMs: 5000, idempotent: true, failsFast: true };
-      return (await client.masters.call(masterApi.pathOf, { inode }, brief)).path;
+      // Under `all_squash`, every local user has the rights of the token.
+      const masters = config.fuse.allSquash ? client.masters : client.masters.as(caller);
+      return (await masters.call(masterApi.pathOf, { inode }, brief)).path;
     },
     descriptor: hasDevice ? inheritedDescriptor.device : undefined,
   });

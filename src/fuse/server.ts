@@ -119,7 +119,12 @@ export async function startFuse(
       const reads = { localReadBytes: local, remoteReadBytes: remote };
       return { transport, openFiles: operations.openHandles, ...reads };
     };
-    const files = new ControlFiles(shown, { activity, hasLog: transport === "kernel", more });
+    const files = new ControlFiles(shown, {
+      activity,
+      hasLog: transport === "kernel",
+      hidesCallers: config.fuse.idmap,
+      more,
+    });
     const owner = { uid: process.getuid?.() ?? 0, gid: process.getgid?.() ?? 0 };
     const operations: PosixOperations = new PosixOperations(files, { readOnly, owner });
     return operations;

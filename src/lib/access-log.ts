@@ -8,7 +8,11 @@ export interface WaitTimes {
   masterMs: number;
   workerMs: number;
   ufsMs: number;
+  /** The wait for a lock or a write lease that somebody else holds. */
+  lockMs: number;
 }
+
+export const noWaits: Readonly<WaitTimes> = { masterMs: 0, workerMs: 0, ufsMs: 0, lockMs: 0 };
 
 /** The fields of a request that the access log shows. */
 export interface AccessDetails {
@@ -22,9 +26,11 @@ export interface AccessDetails {
   readonly child?: InodeId | undefined;
   readonly xattr?: string | undefined;
   readonly offset?: number | undefined;
+  /** The kernel will read the opened file by itself, so the log will have none of its reads. */
+  readonly isPassthrough?: true | undefined;
 }
 
-export interface Trace extends WaitTimes {
+export interface Trace {
   /** Such as `cp[4711]`. Absent for the kernel's own requests, and in another pid namespace. */
   readonly process?: string | undefined;
   /** From the root of the mount. Absent if it is unknown, as for a file that was unlinked. */
@@ -32,7 +38,7 @@ export interface Trace extends WaitTimes {
 }
 
 /** The access log's line for one call. */
-export interface AccessLine extends AccessDetails, Trace {
+export interface AccessLine extends AccessDetails, Trace, WaitTimes {
   /** When the call ended, in ISO 8601. */
   readonly time: string;
   readonly operation: string;

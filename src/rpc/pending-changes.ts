@@ -8,6 +8,7 @@ import type { Infer } from "../lib/codec/schema.ts";
 import { WeirError } from "../lib/errors.ts";
 import { policies, type RetryPolicy } from "../lib/retry/policies.ts";
 import { Retry } from "../lib/retry/retry.ts";
+import { asWait } from "../lib/waits.ts";
 import type { masterApi } from "./protocol/master-api.ts";
 
 export type PendingChanges = Infer<typeof masterApi.pendingChanges.response>;
@@ -37,7 +38,7 @@ export async function untilChangesPersisted(
       const reason = "a rename or another change does not reach the UFS, see `weir writeback ls`";
       throw new WeirError("DeadlineExceeded", `${operation}: ${reason}`);
     }
-    await retry.pause();
+    await asWait({ cause: "ufs", isPrivate: true }, retry.pause());
     signal?.throwIfAborted();
   }
 }

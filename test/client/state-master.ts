@@ -116,6 +116,7 @@ export class StateMaster {
     const services = {
       layouts,
       observer,
+      dispatcher: { stalls: { totalMs: 0 } },
       writebackDelay: { flush: () => [] },
     };
     const appliedIndex = () => machine.index;

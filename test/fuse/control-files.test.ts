@@ -15,10 +15,11 @@ describe("a mount's control files", () => {
   let files: ControlFiles;
   const make = (hasLog: boolean) =>
     new ControlFiles(below, { activity, hasLog, more: () => ({ openFiles: 3 }) });
-  const done = (operation: string, errno = 0, size = 0, name = "n") => {
-    const startedMs = activity.nowMs();
-    activity.done(operation, { startedMs, errno, size }, () => ({ uid: 7, name }));
+  const done = (operation: string, errno = 0, size = 0, name = "n", uid = 7) => {
+    const [startedMs, watched] = [activity.nowMs(), activity.watch(operation, rootInodeId)];
+    activity.done(operation, { startedMs, errno, size, watched }, () => ({ uid, name }));
   };
+  const user = { uid: 4242, gid: 0, groups: [] };
   const linesOf = (text: Uint8Array) =>
     Buffer.from(text)
       .toString()
@@ -31,6 +32,7 @@ describe("a mount's control files", () => {
     activity = new Activity(systemClock);
     files = make(true);
   });
+  afterEach(() => activity.close());
 
   it("can be looked up, but are not listed in the root", async () => {
     const { inode } = await files.walk([".weir", "stats"]);
@@ -79,19 +81,32 @@ describe("a mount's control files", () => {
     );
   });
 
-  it("refuse the log to other users, even if the kernel checks no permissions", async () => {
-    const { inode, uid } = await files.walk([".weir", "accesslog"]);
-    const other = files.as({ uid: uid + 1, gid: 0, groups: [] });
-    await assert.rejects(other.open(inode, readOnly), { code: "PermissionDenied" });
+  it("give another user a log of only that user's calls, in a few copies at most", async () => {
+    const { inode } = await files.walk([".weir", "accesslog"]);
+    const open = () => files.as(user).open(inode, readOnly);
+    const [own] = await Promise.all(Array.from({ length: 8 }, open));
+    await assert.rejects(open(), { code: "Busy" });
+    const all = await files.open(inode, readOnly);
+    for (const uid of [0, 7, user.uid]) done("lookup", 0, 0, "n", uid);
+    const uidsIn = async (log: typeof all) =>
+      linesOf(await log.read(0, 65_536)).map(({ uid }) => uid);
+    assert.deepEqual([await uidsIn(own!), await uidsIn(all)], [[user.uid], [0, 7, user.uid]]);
+  });
+
+  it("have the kernel keep others from the log if it hides who they are", async () => {
+    const options = { activity, hasLog: true, hidesCallers: true, more: () => ({}) };
+    const hiding = new ControlFiles(below, options);
+    const { inode, mode } = await hiding.walk([".weir", "accesslog"]);
+    assert.deepEqual([mode, (await hiding.getStatus(inode)).mode], [0o400, 0o400]);
   });
 
   it("trace nothing once the last reader of the log is gone", () => {
-    const [first, second] = [activity.openLog(), activity.openLog()];
+    const [first, second] = [activity.openLog("superuser"), activity.openLog(user)];
     first.close();
     assert.notEqual(startWait(), undefined);
     second.close();
     assert.equal(startWait(), undefined);
-    activity.done("read", { startedMs: 0, errno: 0, size: 0 }, () => assert.fail("traced"));
+    assert.deepEqual([activity.watch("read", rootInodeId), activity.traced], [undefined, []]);
   });
 
   it("log operations since open in a bounded buffer, and count dropped lines", async () => {

@@ -9,6 +9,7 @@ import { bufferChecksumOf, checksummed, partOf } from "../../lib/codec/chunk-che
 import { WeirError } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
 import { recycle, retain } from "../../lib/memory/buffer-pool.ts";
+import { endWait, startWait } from "../../lib/waits.ts";
 import { ClientStream } from "../client-stream.ts";
 import { smallestChunkBytes } from "../flow-control/credit.ts";
 import type { ReadCredit } from "../flow-control/read-window.ts";
@@ -49,6 +50,8 @@ export class WantedRange {
   /** Set from the start of the request until the range leaves it. */
   stream: ReadStream | undefined;
   #wake: (() => void) | undefined;
+  /** The UFS's part of the caller's current wait. */
+  #ufsMs = 0;
 
   constructor(worker: WorkerId, request: BlockRead, control: ReadControl) {
     this.worker = worker;
@@ -63,8 +66,23 @@ export class WantedRange {
     return `Cannot read block ${blockIndex} of "${blockFileName(blockFile)}"`;
   }
 
+  /** Waits for more bytes or the end. That covers connecting, the client's queue and a silent worker. */
   changed(): Promise<void> {
-    return new Promise((resolve) => (this.#wake = resolve));
+    const start = startWait();
+    this.#ufsMs = 0;
+    return new Promise((resolve) => {
+      this.#wake = () => {
+        this.#wake = undefined;
+        const isAhead = this.request.keep !== undefined;
+        endWait(start, { cause: "worker", ufsMs: this.#ufsMs, isPrivate: true, isAhead });
+        resolve();
+      };
+    });
+  }
+
+  noteUfsWait(ms: number): void {
+    this.#ufsMs += ms;
+    this.control.onUfsWait?.(ms);
   }
 
   add(chunk: Uint8Array): void {
@@ -186,14 +204,18 @@ export class ReadStream {
     if (header.kind === "error") {
       const range = this.#rangeAt(header.range);
       this.#unanswered.delete(range);
+      if (header.ufsMs !== undefined) range.noteUfsWait(header.ufsMs);
       range.cancel(errorOf(header, `${range.operation} at worker ${range.worker}`));
       return;
     }
     if (header.kind !== "data") throw this.#violation(`unexpected "${header.kind}" message`);
+    if (header.ufsMs !== undefined) {
+      for (const index of new Set(header.parts.map(({ range }) => range)))
+        this.#rangeAt(index).noteUfsWait(header.ufsMs);
+    }
     let at = 0;
     for (const part of header.parts) {
       if (this.#openCount === 0) break;
-      if (header.ufsMs !== undefined) this.#rangeAt(part.range).control.onUfsWait?.(header.ufsMs);
       this.#accept(part, payload.subarray(at, (at += part.length)), header.ufsMs !== undefined);
     }
     recycle(payload);

@@ -67,7 +67,9 @@ export async function sendParts(
 class DataMessage {
   readonly #connection: BlockConnection;
   readonly #inbox: string;
-  #ufsMs: number | undefined;
+  readonly #ufsMs: number | undefined;
+  /** The range with which the previous message ended. Its reader knows `#ufsMs` already. */
+  #lastRange: number | undefined;
   readonly #parts: PartHeader[] = [];
   readonly #chunks: Uint8Array[] = [];
   #bytes = 0;
@@ -92,9 +94,11 @@ class DataMessage {
   async send(): Promise<void> {
     if (this.#parts.length === 0) return;
     const connection = this.#connection;
-    const header = { kind: "data", parts: this.#parts.splice(0), ufsMs: this.#ufsMs } as const;
+    const { range } = this.#parts.at(-1)!;
+    const ufsMs = range === this.#lastRange ? undefined : this.#ufsMs;
+    const header = { kind: "data", parts: this.#parts.splice(0), ufsMs } as const;
     const [chunks, bytes] = [this.#chunks.splice(0), this.#bytes];
-    [this.#bytes, this.#ufsMs] = [0, undefined];
+    [this.#bytes, this.#lastRange] = [0, range];
     // A message that waits for the socket holds up its request, whose limits thus bound the memory.
     if (bytes > maxCopiedBytes || connection.isBacklogged) {
       await connection.sendChunk(this.#inbox, header, chunks);

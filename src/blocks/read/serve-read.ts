@@ -13,6 +13,7 @@ import { addCount } from "../../lib/collections/counts.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { type Leave, Overloaded } from "../../lib/fair-queue.ts";
 import { memoryFor } from "../../lib/memory/limit.ts";
+import { takeServerWaitMs } from "../../lib/waits.ts";
 import { smallestChunkBytes } from "../flow-control/credit.ts";
 import { errorHeader } from "../messages.ts";
 import type { SendingThreads, ServerStream } from "../server-stream.ts";
@@ -179,7 +180,8 @@ export class ReadServer {
       if (endOffset === range.offset) await send(new Uint8Array(0));
     } catch (error) {
       const operation = `Cannot send block ${range.blockIndex} of "${blockFileName(range.blockFile)}"`;
-      stream.send(errorHeader(toWeirError(error, operation), index));
+      const ufsMs = takeServerWaitMs(stream.signal, "ufs");
+      stream.send({ ...errorHeader(toWeirError(error, operation), index), ufsMs });
     }
   }
 }

@@ -39,8 +39,9 @@ export function blockFunctions({
   const running = new Map<number, AbortController>();
 
   function onWait(wait: unknown): void {
-    const { startMs, ufsMs } = wait as Wait;
-    main.notify("waited", performance.now() - startMs, ufsMs);
+    const { startMs, isPrivate } = wait as Wait;
+    // The main thread measures reads itself, because only it knows their files.
+    if (startMs !== undefined && !isPrivate) main.notify("waited", performance.now() - startMs);
   }
 
   async function ifConnected<T>(transfer: Transfer, work: (signal: AbortSignal) => Promise<T>) {
@@ -62,8 +63,10 @@ export function blockFunctions({
     async read(transfer, request, buffer) {
       let filled = 0;
       const onQueued = (isQueued: boolean) => main.notify("queued", transfer.id, isQueued);
+      const onUfsWait = (ms: number) => main.notify("waitedForUfs", transfer.id, ms);
       await ifConnected(transfer, async (signal) => {
-        for await (const chunk of client.read(transfer.worker, request, { signal, onQueued })) {
+        const control = { signal, onQueued, onUfsWait };
+        for await (const chunk of client.read(transfer.worker, request, control)) {
           copyBytes(chunk, buffer, filled);
           recycle(chunk);
           if (filled === 0 && chunk.length < request.length)

@@ -18,7 +18,7 @@ export interface Transfer {
   readonly id: number;
   readonly worker: WorkerId;
   readonly server: NatsServer;
-  /** Whether the access log wants to know of waits. */
+  /** Whether the access log wants to know the waits of writes. */
   readonly isTraced: boolean;
 }
 
@@ -46,5 +46,8 @@ export interface ClientMainFunctions {
   filled(id: number, bytes: number): void;
   /** See `ReadControl.onQueued`. */
   queued(id: number, isQueued: boolean): void;
-  waited(totalMs: number, ufsMs: number): void;
+  /** See `ReadControl.onUfsWait`. */
+  waitedForUfs(id: number, ms: number): void;
+  /** Reports a wait of a write that has just ended. */
+  waited(ms: number): void;
 }

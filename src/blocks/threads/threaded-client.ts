@@ -11,7 +11,7 @@ import { setMaxListeners } from "node:events";
 import type { WorkerId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import { ThreadPool } from "../../lib/threads/pool.ts";
-import { endWait, waitChannel } from "../../lib/waits.ts";
+import { asWait, endWait, startWait, waitChannel } from "../../lib/waits.ts";
 import { PathEstimate } from "../flow-control/path-estimate.ts";
 import { minWindowBytes } from "../flow-control/read-window.ts";
 import type { NatsSecurity } from "../nats-connection/access.ts";
@@ -54,8 +54,8 @@ export class ThreadedBlockClient implements BlockClient {
   readonly putWhole: BlockClient["putWhole"];
   readonly #options: ThreadedClientOptions;
   readonly #writes: ThreadedWrites;
-  readonly #onFilled = new Map<number, (bytes: number) => void>();
-  readonly #onQueued = new Map<number, ReadControl["onQueued"]>();
+  /** The listeners of each read on a thread. */
+  readonly #reads = new Map<number, ReadControl & { onFilled(bytes: number): void }>();
   readonly #closing = new AbortController();
   readonly #stopForwarding: (() => void) | undefined;
   /** Given no round trip, this estimates the bytes of the last two seconds. */
@@ -69,9 +69,11 @@ export class ThreadedBlockClient implements BlockClient {
     this.putWhole = own.putWhole;
     const functions: ClientMainFunctions = {
       login: (server) => security!.login(server, this.#closing.signal),
-      filled: (id, bytes) => this.#onFilled.get(id)?.(bytes),
-      queued: (id, isQueued) => this.#onQueued.get(id)?.(isQueued),
-      waited: (ms, ufsMs) => endWait(performance.now() - ms, { server: "worker", ufsMs }),
+      filled: (id, bytes) => this.#reads.get(id)?.onFilled(bytes),
+      queued: (id, isQueued) => this.#reads.get(id)?.onQueued?.(isQueued),
+      waitedForUfs: (id, ms) => this.#reads.get(id)?.onUfsWait?.(ms),
+      waited: (ms) =>
+        endWait({ startMs: performance.now() - ms, files: undefined }, { cause: "worker" }),
     };
     const settings = (): ClientThreadSettings => {
       return { clusterName, name, deadlineMs, trust: security && trustOf(security.credentials) };
@@ -112,7 +114,8 @@ export class ThreadedBlockClient implements BlockClient {
   async *#readLarge(worker: WorkerId, request: BlockRead, control: ReadControl) {
     const { signal = this.#closing.signal } = control;
     const { own } = this.#options;
-    const transfer = await this.#transfer(worker, signal);
+    const wait = { cause: "worker", isPrivate: true } as const;
+    const transfer = await asWait(wait, this.#transfer(worker, signal));
     signal.throwIfAborted();
     // Each thread has a window of its own. A slow link could not empty them all in time.
     const limit = 1 + Math.floor(this.#recent.bytesAt(performance.now()) / minWindowBytes);
@@ -130,8 +133,15 @@ export class ThreadedBlockClient implements BlockClient {
     };
     const cancel = () => thread.notify("cancel", transfer.id);
     signal.addEventListener("abort", cancel);
-    this.#onFilled.set(transfer.id, (filled) => update({ filled }));
-    this.#onQueued.set(transfer.id, control.onQueued);
+    let ufsMs = 0;
+    this.#reads.set(transfer.id, {
+      onFilled: (filled) => update({ filled }),
+      onQueued: control.onQueued,
+      onUfsWait: (ms) => {
+        ufsMs += ms;
+        control.onUfsWait?.(ms);
+      },
+    });
     const call = thread.call("read", transfer, request, buffer).then(
       (filled) => update({ filled, isOver: true }),
       (error: unknown) => update({ failure: error as Error, isOver: true }),
@@ -139,8 +149,11 @@ export class ThreadedBlockClient implements BlockClient {
     let done = 0;
     try {
       while (done < state.filled || !state.isOver) {
-        if (done === state.filled) await new Promise<void>((resolve) => (wake = resolve));
-        else {
+        if (done === state.filled) {
+          const [start, beforeMs] = [startWait(), ufsMs];
+          await new Promise<void>((resolve) => (wake = resolve));
+          endWait(start, { ...wait, ufsMs: ufsMs - beforeMs });
+        } else {
           const chunk = buffer.subarray(done, state.filled);
           done += chunk.length;
           yield retain(chunk);
@@ -149,8 +162,7 @@ export class ThreadedBlockClient implements BlockClient {
       }
     } finally {
       signal.removeEventListener("abort", cancel);
-      this.#onFilled.delete(transfer.id);
-      this.#onQueued.delete(transfer.id);
+      this.#reads.delete(transfer.id);
       if (!state.isOver) cancel();
       this.#recent.noteConsumed(done, performance.now());
       void call.then(() => {

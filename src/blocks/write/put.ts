@@ -59,7 +59,7 @@ export async function sendPut(
   { clusterName, worker }: { readonly clusterName: string; readonly worker: WorkerId },
   put: BlockPut,
 ): Promise<boolean> {
-  const startMs = startWait();
+  const start = startWait();
   const connection = await pool.connect(worker, putTimeoutMs);
   const { files } = put;
   const operation = `Cannot store ${files.length} block files at worker ${worker}`;
@@ -78,7 +78,7 @@ export async function sendPut(
     end = () => {
       clearTimeout(timer);
       inbox.close();
-      endWait(startMs, { server: "worker", ufsMs: 0 });
+      endWait(start, { cause: "worker" });
     };
     const subject = `${workerSubject(clusterName, worker)}.put.${streamOfInbox(inbox.subject)}`;
     connection.send(subject, body, inbox.subject);

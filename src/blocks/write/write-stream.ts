@@ -82,6 +82,7 @@ class StreamWriter implements BlockFileWriter {
       ...options,
       worker: options.chain[0]!,
       operation: this.#operation,
+      publishesWaits: true,
       onMessage: (message) => this.#receive(message),
       onTick: () => this.#releaseIfIdle(),
       onFailure: (error) => {

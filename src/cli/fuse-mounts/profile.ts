@@ -1,12 +1,12 @@
 /** Sums the lines of a mount's access log by operation, process and path, in bounded memory. */
-import type { AccessLine } from "../../lib/access-log.ts";
+import { type AccessLine, noWaits } from "../../lib/access-log.ts";
 import { durationText } from "../../lib/units.ts";
 import type { Problem } from "../../rpc/protocol/problems.ts";
 import { countOf, table } from "../format/output.ts";
 import { problemsText } from "../format/problems-text.ts";
 
-/** `ms` is the sum of the other four times. */
-const zero = { count: 0, errors: 0, ms: 0, mountMs: 0, masterMs: 0, workerMs: 0, ufsMs: 0 };
+/** `ms` is the sum of the other five times. */
+const zero = { count: 0, errors: 0, ms: 0, mountMs: 0, ...noWaits };
 type Cost = typeof zero;
 type Row = Cost & { readonly name: string };
 const fields = Object.keys(zero) as (keyof Cost)[];
@@ -18,6 +18,8 @@ export interface Summary {
   readonly elapsedMs: number;
   /** Calls that the mount dropped from its log, because the reader was too slow. */
   readonly lostCalls: number;
+  /** Opens after which the kernel reads a cached file by itself. Those reads are in no table. */
+  readonly passthroughOpens: number;
   readonly all: Cost;
   readonly operations: readonly Row[];
   readonly processes: readonly Row[];
@@ -60,6 +62,7 @@ export class Profile {
   readonly #processes = new Ranking();
   readonly #paths = new Ranking();
   #lostCalls = 0;
+  #passthroughOpens = 0;
 
   constructor(options: ProfileOptions) {
     this.#options = options;
@@ -70,10 +73,12 @@ export class Profile {
       this.#lostCalls += line.lostLines;
       return;
     }
-    const { ms, masterMs, workerMs, ufsMs } = line;
-    const mountMs = Math.max(0, ms - masterMs - workerMs - ufsMs);
+    if (line.isPassthrough) this.#passthroughOpens++;
+    // A mount keeps running its release until it is restarted.
+    const { ms, masterMs, workerMs, ufsMs, lockMs } = { ...noWaits, ...line };
+    const mountMs = Math.max(0, ms - masterMs - workerMs - ufsMs - lockMs);
     const errors = line.result === "ok" ? 0 : 1;
-    const cost = { count: 1, errors, ms, mountMs, masterMs, workerMs, ufsMs };
+    const cost = { count: 1, errors, ms, mountMs, masterMs, workerMs, ufsMs, lockMs };
     const { depth = Infinity } = this.#options;
     const components = line.path?.split("/").slice(0, depth + 1);
     addTo(this.#all, cost);
@@ -94,6 +99,7 @@ export class Profile {
       scope,
       elapsedMs: performance.now() - this.#startMs,
       lostCalls: this.#lostCalls,
+      passthroughOpens: this.#passthroughOpens,
       all: this.#all,
       operations: this.#operations.top(top),
       processes: this.#processes.top(top),
@@ -111,9 +117,13 @@ export function summaryText(summary: Summary): string {
   const { scope, elapsedMs, lostCalls, all, operations, processes, paths } = summary;
   const period = `${scope === "total" ? "Total of" : "Last"} ${durationText(elapsedMs)}`;
   const lost = lostCalls === 0 ? "" : `, and ${lostCalls} that were not recorded`;
-  const headline = `${period}: ${countOf(all.count, "call")}${lost}\n`;
+  const passed =
+    summary.passthroughOpens === 0
+      ? ""
+      : `Not measured: the kernel's own reads of cached files, after ${countOf(summary.passthroughOpens, "open")} with passthrough\n`;
+  const headline = `${period}: ${countOf(all.count, "call")}${lost}\n${passed}`;
   if (all.count === 0) return headline;
-  const headings = ["CALLS", "ERRORS", "TOTAL MS", "MOUNT", "MASTERS", "WORKERS", "UFS"];
+  const headings = ["CALLS", "ERRORS", "TOTAL MS", "MOUNT", "MASTERS", "WORKERS", "UFS", "LOCKS"];
   const cellsOf = (row: Row) => [...fields.map((field) => Math.round(row[field])), row.name];
   return [
     headline,

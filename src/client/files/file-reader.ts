@@ -15,6 +15,7 @@ import { type InodeId, isDataSetId, type WorkerId } from "../../lib/ids.ts";
 import { retain } from "../../lib/memory/buffer-pool.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
+import { endWait, startWait } from "../../lib/waits.ts";
 import { maxPassthroughBytes } from "../../rpc/protocol/bulk-reads.ts";
 import { type FileLayout, layoutWindowBytes } from "../../rpc/protocol/types/layouts.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
@@ -259,18 +260,24 @@ export class FileReader {
           isRetryable(error) ||
           (retry === undefined && hasCode(error, "PermissionDenied", "UfsRejected"));
         if (!mayPass || this.#closed) throw error;
-        if (isSilence(error) || isSilence((error as Error).cause)) wait.extend();
-        else await wait.extendIfSilent(this.layouts.dirtyHolders(offset, offset + length));
+        const isSilent = isSilence(error) || isSilence((error as Error).cause);
+        const holders = this.layouts.dirtyHolders(offset, offset + length);
+        if (isSilent) wait.extend();
+        else await wait.extendIfSilent(holders);
         if (clock.monotonicMs() >= endMs && wait.leftMs === 0) {
           // Reads that wait for a rate limit can occupy all block streams.
           const isBusy = hasCode((error as Error).cause, "Busy");
           if (!isBusy || !(await wait.extendIfThrottled())) throw error;
         }
         // A fresh layout usually suffices, so the first retry needs no pause.
+        const start = startWait();
         await retry?.pause();
         retry ??= new Retry(policies.transient, { clock });
         const requestedAtMs = clock.monotonicMs();
         await this.#refetchLayout(offset, offset + length, error);
+        // The masters only hold the request until the data is back. A failing UFS shows in the next attempt.
+        const isContinued = !isSilent && holders.length === 0;
+        endWait(start, { cause: "worker", isPrivate: true, isContinued });
         // Time spent waiting for recovery does not count toward the read timeout.
         endMs = Math.min(
           endMs + clock.monotonicMs() - requestedAtMs,

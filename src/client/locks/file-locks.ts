@@ -36,6 +36,8 @@ import { pollWithoutFeedMs, type Waits } from "../session/waits.ts";
 import type { LockOptions } from "../file-system.ts";
 import { OutageWait } from "../../rpc/leader-discovery/outages.ts";
 import { isDataSetId } from "../../lib/ids.ts";
+import { asWait } from "../../lib/waits.ts";
+import { forLock } from "../retry-while-busy.ts";
 
 /** A request sends a recall with this many attempts, and from then on with one in this many. */
 const recallEvery = 8;
@@ -227,7 +229,7 @@ export class FileLocks {
     // A recall may fall between two delegations, so it is repeated. But a dead holder must not fill the log.
     if (retry.failures < recallEvery || retry.failures % recallEvery === 0)
       await this.#options.session.execute({ kind: "recallLocks", inode }, locking(inode));
-    if (!(await retry.again()))
+    if (!(await asWait(forLock, retry.again())))
       throw new WeirError("Locked", `${locking(inode)}: another client has not reported its locks`);
     if (signal?.aborted === true) throw interruption(inode);
   }
@@ -317,7 +319,7 @@ export class FileLocks {
         }
         if (found?.isWaiting === false) return undefined;
         if (found === undefined || !cache.isFeedLive) stop = clock.after(pollWithoutFeedMs, wake);
-        await woken;
+        await asWait(forLock, woken);
         if (isInterrupted()) return await this.#interrupted(inode, lock, wait);
       } finally {
         unwatch();

@@ -24,6 +24,7 @@ import { OpenTierFiles, type TierPath, verifiedMs } from "../short-circuit/open-
 import { indexBytes, isPackName, readSlot, slotBytes } from "../../blocks/pack-slots.ts";
 import type { BlockFileId, BlockRead } from "../../blocks/types.ts";
 import type { Infer } from "../../lib/codec/schema.ts";
+import { endWait, startWait } from "../../lib/waits.ts";
 import { PackTable } from "./pack-table.ts";
 import { requestOf } from "../../blocks/read/wire-tokens.ts";
 
@@ -98,12 +99,17 @@ export class LocatedPages {
    */
   async locate(worker: ColocatedWorker, ranges: readonly BlockRead[]): Promise<LocateOutcome> {
     let isSilent = false;
-    const ask = () =>
-      worker.connection
+    const ask = async () => {
+      const start = startWait();
+      const response = await worker.connection
         .call(workerApi.locatePages, requestOf(ranges), callOptions)
         .catch(
           (error: unknown) => void (isSilent = hasCode(error, "Unavailable", "DeadlineExceeded")),
         );
+      if (response?.isLoading === true)
+        endWait(start, { cause: "worker", isPrivate: true, isContinued: true });
+      return response;
+    };
     let found = await ask();
     const wasLoading = found?.isLoading === true;
     // Each call restarts the ranges that have failed, so one of them may always be arriving.

@@ -8,8 +8,9 @@ import { readLayout } from "../../blocks/read/layout-reader.ts";
 import { readRange } from "../../blocks/read/whole-range.ts";
 import type { BlockClient, BlockRange, BlockRead } from "../../blocks/types.ts";
 import { hasCode, redirectOf } from "../../lib/errors.ts";
-import type { WorkerId } from "../../lib/ids.ts";
+import type { InodeId, WorkerId } from "../../lib/ids.ts";
 import { Slots } from "../../lib/slots.ts";
+import { onBehalfOf, startWait } from "../../lib/waits.ts";
 import { isSilence } from "../../rpc/leader-discovery/outages.ts";
 import { maxLocatedFiles } from "../../rpc/protocol/bulk-reads.ts";
 import type { FileLayout } from "../../rpc/protocol/types/layouts.ts";
@@ -38,7 +39,10 @@ export class Transfers {
   readonly #sources: TransferSources;
   readonly #localReads = new Slots(localReadsAtOnce);
   /** The calls that will be sent at the end of this turn of the event loop. */
-  readonly #locating = new Map<string, { pieces: Piece[]; done: Promise<unknown> }>();
+  readonly #locating = new Map<
+    string,
+    { pieces: Piece[]; files: InodeId[]; done: Promise<unknown> }
+  >();
 
   constructor(sources: TransferSources) {
     this.#sources = sources;
@@ -137,9 +141,11 @@ export class Transfers {
     };
     let call = this.#locating.get(key);
     if (call === undefined || call.pieces.length === maxLocatedFiles) {
-      const pieces: Piece[] = [];
-      this.#locating.set(key, (call = { pieces, done: send(pieces) }));
+      const [pieces, files] = [[] as Piece[], [] as InodeId[]];
+      call = { pieces, files, done: onBehalfOf(files, () => send(pieces)) };
+      this.#locating.set(key, call);
     }
+    call.files.push(...(startWait()?.files ?? []));
     call.pieces.push(piece);
     await call.done;
   }

@@ -9,6 +9,7 @@ import { assert } from "../../lib/assert.ts";
 import { checksummed } from "../../lib/codec/chunk-checksums.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, WorkerId } from "../../lib/ids.ts";
+import { asWait } from "../../lib/waits.ts";
 import type { Extent } from "../../rpc/protocol/types/layouts.ts";
 import type { WholeContent } from "../short-circuit/colocated-workers.ts";
 import { Attempts } from "./attempts.ts";
@@ -406,7 +407,7 @@ export class BlockFileUpload {
     const blockFile = { inode: this.#parts.blockFileInode, writeId };
     const isLarge = this.#log.end >= largeBytes;
     const opening = { inode: this.#inode, chain, blockFile, token, isLarge, ...options };
-    return openWriter(this.#targets, opening);
+    return asWait({ cause: "worker" }, openWriter(this.#targets, opening));
   }
 
   /** Prepares to resend uncommitted data to another chain, under a new write id. */
@@ -420,7 +421,7 @@ export class BlockFileUpload {
       { inode: this.#inode, error: failure.message },
       "replication chain failed; retrying with another one",
     );
-    await attempts.retry.pause();
+    await asWait({ cause: "worker" }, attempts.retry.pause());
     // If the block file was never opened, no data exists under its write id, so the retry can reuse
     // the id. A rejected block token is the exception: a new write id comes with a new token.
     if (old === undefined && !this.#isWriteIdSpent && failure.code !== "Unauthenticated") return;

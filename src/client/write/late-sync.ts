@@ -17,6 +17,7 @@ import type { BlockToken } from "../../security/block-tokens.ts";
 import type { RetryLimits } from "../retry-while-busy.ts";
 import { addToGroup } from "../../lib/collections/groups.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
+import { asWait } from "../../lib/waits.ts";
 
 /** Block files per RPC. */
 const pageLength = 1000;
@@ -71,7 +72,7 @@ export async function syncDirtyData(inode: InodeId, parts: SyncParts): Promise<n
     failed = new Map(left.filter(([, blockFile]) => !mayComeBack(blockFile)));
     if (failed.size > 0) mayRetry = await rounds.again();
     if (failed.size === left.length) continue;
-    await reconnects.pause();
+    await asWait({ cause: "worker" }, reconnects.pause());
     // Refresh the worker list before retrying, because a restarted worker may have a new address.
     await parts.workers.refresh().catch(() => undefined);
   }

@@ -8,6 +8,7 @@ import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
+import { asWait } from "../../lib/waits.ts";
 import type { Attempts } from "./attempts.ts";
 import type { OpenBlockFile } from "./open-block-file.ts";
 import type { SpaceWait } from "./space-wait.ts";
@@ -93,7 +94,7 @@ export class ReplicaCheck {
           warnOfLoss();
           return;
         }
-        if (!(await polls.again())) break;
+        if (!(await asWait({ cause: "worker" }, polls.again()))) break;
       }
     }
     const reason = `only ${writer.workers.length} of ${required} required replicas were written`;

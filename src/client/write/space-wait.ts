@@ -3,6 +3,7 @@ import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import type { RetryPolicy } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
+import { asWait } from "../../lib/waits.ts";
 import type { WriteTargets } from "./targets.ts";
 
 /**
@@ -54,6 +55,7 @@ export class SpaceWait {
       const message = `Cannot write inode ${this.#inode}: the tiers are full, and ${reason}`;
       throw new WeirError("NoSpace", message, { cause });
     }
-    await this.#retry.pause();
+    // Space is coming while write-back uploads what fills the tiers.
+    await asWait({ cause: space === "coming" ? "ufs" : "worker" }, this.#retry.pause());
   }
 }

@@ -1,5 +1,5 @@
 /** Waits for write-back of a file to the UFS. */
-import { endWait, startWait } from "../../lib/waits.ts";
+import { asWait } from "../../lib/waits.ts";
 import { sleepOn } from "../../lib/clock.ts";
 import { knownCode, WeirError, undefinedOn } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -14,6 +14,8 @@ import type { RetryLimits } from "../retry-while-busy.ts";
 
 /** Write-back below this throughput counts as stalled. */
 export const slowestBytesPerMs = 1000;
+
+export const forUfs = { cause: "ufs", isPrivate: true } as const;
 
 /** Write-back progress, as reported by the leader. */
 export type PersistProgress = Omit<
@@ -68,7 +70,7 @@ export async function untilPersisted(
           `${operation}: it is being overwritten; close or fsync it first`,
         );
       }
-      await sleepOn(clock, pauseMs);
+      await asWait({ cause: "lock", isPrivate: true }, sleepOn(clock, pauseMs));
       continue;
     }
     // The state "none" means that no write-back is queued. If the file is still at the awaited
@@ -96,9 +98,8 @@ export async function untilPersisted(
       const reason = `it is still queued after ${ageText(waitedMs)}${detail}`;
       throw new WeirError("DeadlineExceeded", `${operation}: ${reason}`, { outcome: "unknown" });
     }
-    const startMs = startWait();
-    await sleepOn(clock, pauseMs);
-    endWait(startMs, { server: "worker", ufsMs: pauseMs });
+    const cause = now.lacksWorker === true ? "worker" : "ufs";
+    await asWait({ cause, isPrivate: true }, sleepOn(clock, pauseMs));
   }
 }
 
@@ -126,7 +127,7 @@ export async function untilTagged(
       const message = `Cannot persist the tags of inode ${inode}: they are still queued`;
       throw new WeirError("DeadlineExceeded", message, unknown);
     }
-    await retry.pause();
+    await asWait(forUfs, retry.pause());
   }
 }
 
@@ -146,7 +147,7 @@ export async function untilApplied(
   const wait = new OutageWait(outages);
   const unknown = { outcome: "unknown" } as const;
   for (;;) {
-    const progress = await poll().catch((cause: unknown) => {
+    const progress = await asWait(forUfs, poll()).catch((cause: unknown) => {
       throw new WeirError("Unavailable", `${operation}: its outcome is unknown`, {
         ...unknown,
         cause,

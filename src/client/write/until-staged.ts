@@ -2,9 +2,10 @@
 import { WeirError } from "../../lib/errors.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
+import { asWait } from "../../lib/waits.ts";
 import type { StagingProgress } from "../../rpc/protocol/durability.ts";
 import type { FileStatus } from "../../rpc/protocol/namespace.ts";
-import { slowestBytesPerMs } from "./until-persisted.ts";
+import { forUfs, slowestBytesPerMs } from "./until-persisted.ts";
 import { OutageWait } from "../../rpc/leader-discovery/outages.ts";
 import type { RetryLimits } from "../retry-while-busy.ts";
 
@@ -31,6 +32,6 @@ export async function untilStaged(
       const reason = `neither a disk tier nor the UFS accepted the data (${error ?? "timed out"})`;
       throw new WeirError("Unavailable", `Cannot sync inode ${inode}: ${reason}`);
     }
-    await retry.pause();
+    await asWait(forUfs, retry.pause());
   }
 }

@@ -1,22 +1,22 @@
 /**
- * Finds the process, the path and the waits of each call for the access log. A tracer exists only
- * while the log has a reader.
+ * Finds the process and the path of each call for the readers of the access log.
+ *
+ * Invariant: an ordinary user's tracer sees only that user's calls, and asks with that user's rights. A
+ * shared cache would show where another user has linked or moved a file that both have open.
  */
-import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import { join } from "node:path";
 import { toText } from "../../client/path-names.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import type { AccessDetails, Trace } from "../../lib/access-log.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
-import { type Wait, waitChannel } from "../../lib/waits.ts";
+import type { Actor } from "../../rpc/protocol/namespace.ts";
 import { processOf } from "../kernel/callers.ts";
-import { RecentWaits } from "./recent-waits.ts";
 
 export interface PathSource {
   /** The mounted directory of the namespace. */
   readonly root: InodeId;
   /** Asks the masters for the path of an inode in the namespace. */
-  pathOf(inode: InodeId): Promise<string>;
+  pathOf(inode: InodeId, caller: Actor): Promise<string>;
 }
 
 const maxPaths = 20_000;
@@ -28,24 +28,22 @@ const maxWaitingCalls = 4096;
 
 export class Tracer {
   readonly #source: PathSource | undefined;
-  readonly #waits = new RecentWaits();
+  readonly #reader: Actor;
   readonly #paths = lru<InodeId, Promise<string | undefined>>(maxPaths);
   readonly #threads = lru<number, { calls: number; process?: string | undefined }>(maxThreads);
-  readonly #onWait = (wait: unknown) => this.#waits.add(wait as Wait, performance.now());
   #waitingCalls = 0;
 
-  constructor(source: PathSource | undefined) {
+  constructor(source: PathSource | undefined, reader: Actor) {
     this.#source = source;
-    subscribe(waitChannel.name, this.#onWait);
+    this.#reader = reader;
   }
 
-  /** Traces a call that has just ended after `ms`. `onTrace` runs once the path is known. */
-  trace(details: AccessDetails, ms: number, onTrace: (trace: Trace) => void): void {
+  /** Traces a call that has just ended. `onTrace` runs once the path is known. */
+  trace(details: AccessDetails, onTrace: (trace: Trace) => void): void {
     const { pid, inode, name = "", child } = details;
-    const times = this.#waits.since(performance.now() - ms);
     const process = pid ? this.#processOf(pid) : undefined;
     if (inode === undefined || this.#waitingCalls >= maxWaitingCalls) {
-      onTrace({ process, ...times });
+      onTrace({ process });
       return;
     }
     const found = this.#pathOf(inode).then((path) => path && join(path, name));
@@ -53,7 +51,7 @@ export class Tracer {
     this.#waitingCalls++;
     void found.then((path) => {
       this.#waitingCalls--;
-      onTrace({ process, path, ...times });
+      onTrace({ process, path });
     });
   }
 
@@ -64,10 +62,6 @@ export class Tracer {
     if (++thread.calls < callsPerName || thread.calls % callsPerName === 0)
       thread.process = processOf(pid);
     return thread.process;
-  }
-
-  close(): void {
-    unsubscribe(waitChannel.name, this.#onWait);
   }
 
   #pathOf(inode: InodeId): Promise<string | undefined> {
@@ -81,8 +75,8 @@ export class Tracer {
     if (inode === rootInodeId) return "/";
     const source = this.#source;
     if (source === undefined) return undefined;
-    const path = await source.pathOf(inode);
-    const root = source.root === rootInodeId ? "" : await source.pathOf(source.root);
+    const path = await source.pathOf(inode, this.#reader);
+    const root = source.root === rootInodeId ? "" : await source.pathOf(source.root, "superuser");
     // The primary link of a file may be outside the mounted directory.
     return path.startsWith(`${root}/`) ? toText(path.slice(root.length)) : undefined;
   }

@@ -24,7 +24,7 @@ import { emptyReply, initReply, seal, type KernelResponse } from "./protocol/rep
 import { type Body, decodeBody, decodeHeader, type Header } from "./protocol/requests.ts";
 import type { Served } from "./calls/served-mount.ts";
 import type { Service } from "./service.ts";
-import { initFlag2, outHeader, protocol } from "./protocol/structures.ts";
+import { initFlag2, openFlag, outHeader, output, protocol } from "./protocol/structures.ts";
 import { PendingRequests } from "./in-flight.ts";
 import { toText } from "../../client/path-names.ts";
 
@@ -197,9 +197,10 @@ export class KernelServer implements DeviceListener {
     const { service, activity, logger } = this.#options;
     const { unique, pid } = header;
     const startedMs = activity.nowMs();
+    const watched = activity.watch(body.kind, header.node);
     const ended = (errno: number, size = 0, reply?: Buffer) => {
       if (isControlFile(header.node)) return;
-      activity.done(body.kind, { startedMs, errno, size }, () =>
+      activity.done(body.kind, { startedMs, errno, size, watched }, () =>
         accessDetailsOf(header, body, reply),
       );
     };
@@ -211,7 +212,9 @@ export class KernelServer implements DeviceListener {
     const unwatch = body.kind === "flush" ? this.#releaseIfKilled(header) : undefined;
     let response: KernelResponse;
     try {
-      response = await service.serve(header, body, waiting?.signal);
+      response = await (watched === undefined
+        ? service.serve(header, body, waiting?.signal)
+        : watched.run(async () => await service.serve(header, body, waiting?.signal)));
     } catch (error) {
       // A failed write may still be using its request buffer, so this path does not return the
       // buffer to the pool.
@@ -316,6 +319,10 @@ function sizeOf(body: Served, { reply, sentBytes }: KernelResponse): number {
 
 function accessDetailsOf({ uid, pid, node }: Header, body: Served, reply?: Buffer): AccessDetails {
   const common = { uid, pid, inode: node };
+  if (body.kind === "open" && reply !== undefined && reply.length > outHeader.bytes) {
+    const flags = reply.readUInt32LE(outHeader.bytes + output.open.flags);
+    if ((flags & openFlag.passthrough) !== 0) return { ...common, isPassthrough: true };
+  }
   if (!("name" in body)) return { ...common, offset: "offset" in body ? body.offset : undefined };
   const name = toText(body.name);
   if (body.kind.endsWith("xattr")) return { ...common, xattr: name };

@@ -1,11 +1,11 @@
 /** The master components that RPC handlers use, and the barriers for consistent reads. */
 import type { Clock } from "../../lib/clock.ts";
-import { waitForUfs } from "../../lib/waits.ts";
 import type { Config } from "../../lib/config/config.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { RaftNode } from "../../raft/host/node.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
+import { noteServerWait } from "../../lib/waits.ts";
 import { syncIntervalsKey } from "../state/core/keys.ts";
 import { clusterOf, edgeOf, inodeOf } from "../state/core/queries.ts";
 import { freshSinceMs, syncIntervalOf } from "../state/mounts/sync-interval.ts";
@@ -224,7 +224,26 @@ export async function revalidate(
   const sinceMs = syncNeededSinceMs(parts, directory, name);
   if (sinceMs === undefined) return;
   const maxAgeMs = parts.leadership.clusterTimeMs() - sinceMs;
-  await waitForUfs(signal, observer.revalidate(directory, { name, maxAgeMs }, signal));
+  await waitForUfs(parts, signal, observer.revalidate(directory, { name, maxAgeMs }, signal));
+}
+
+/**
+ * Awaits metadata from a UFS, and records the time for the client's profile. Workers fetch it, so the
+ * time in which none could is not the UFS's.
+ */
+export function waitForUfs<T>(
+  parts: MasterParts,
+  request: AbortSignal,
+  work: Promise<T>,
+): Promise<T> {
+  const stalls = parts.leading()?.dispatcher.stalls;
+  const [startMs, beforeMs] = [performance.now(), stalls?.totalMs ?? 0];
+  return work.finally(() => {
+    const ms = performance.now() - startMs;
+    const workerMs = Math.min(ms, (stalls?.totalMs ?? 0) - beforeMs);
+    noteServerWait(request, "worker", workerMs);
+    noteServerWait(request, "ufs", ms - workerMs);
+  });
 }
 
 /** Returns true if a directory, or its entry `name`, needs no UFS sync, which is the common case. */

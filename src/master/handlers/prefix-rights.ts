@@ -11,7 +11,7 @@ import { isStricterThan, specialBits } from "../state/access/prefix-rights.ts";
 import type { Inode } from "../state/core/model.ts";
 import { inodeOf, mountOf } from "../state/core/queries.ts";
 import { storesRightsInMarkers } from "../state/mounts/object-stores.ts";
-import type { MasterParts } from "./context.ts";
+import { type MasterParts, waitForUfs } from "./context.ts";
 import { descriptorOf } from "../state/command-table.ts";
 import { patchRights } from "../../rpc/inode-rules/rights.ts";
 
@@ -69,11 +69,11 @@ async function preserveBelow(parts: MasterParts, after: Inode, signal: AbortSign
   const { observer } = await parts.leader(signal);
   // Prefixes at the top level inherit nothing when they are loaded. They get the mount's defaults.
   const inherits = !after.mountPoint;
-  if (inherits) await observer.load(after.id, signal);
+  if (inherits) await waitForUfs(parts, signal, observer.load(after.id, signal));
   for (let last: string | undefined; ;) {
     const page = await namesBelow(metastore, after.id, pageLength, last);
     const directories = page.filter(({ kind }) => kind === "directory").map(({ child }) => child);
-    if (inherits) await observer.loadAttributes(directories, signal);
+    if (inherits) await waitForUfs(parts, signal, observer.loadAttributes(directories, signal));
     const inodes = directories.filter((id) => {
       const child = inodeOf(metastore, id);
       if (child?.hasMarker !== false) return false;

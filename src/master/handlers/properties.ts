@@ -9,7 +9,7 @@ import { inodeOf } from "../state/core/queries.ts";
 import { freshSinceMs } from "../state/mounts/sync-interval.ts";
 import { listedAtMs } from "../ufs-sync/freshness.ts";
 import { knownProperties } from "../ufs-sync/properties.ts";
-import { type MasterParts, nowMsOf } from "./context.ts";
+import { type MasterParts, nowMsOf, waitForUfs } from "./context.ts";
 import { beforeOverwrite } from "../state/extents/previous-content.ts";
 
 /**
@@ -44,7 +44,8 @@ export async function withProperties<T extends { status: FileStatus; parent: Ino
       await parts.leader(signal);
       continue;
     }
-    const all = await leader.observer.properties.load(inode, freshness, signal, use);
+    const loading = leader.observer.properties.load(inode, freshness, signal, use);
+    const all = await waitForUfs(parts, signal, loading);
     // Thousands of parts would weigh on every read of a range.
     const digest = all.digest && { ...all.digest, parts: undefined };
     const properties = digest && !use.withParts ? { ...all, digest } : all;

@@ -7,7 +7,6 @@ import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { quoted } from "../../lib/truncate-text.ts";
-import { waitForUfs } from "../../lib/waits.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import { maxResolvedFiles, maxResolvedPathBytes } from "../../rpc/protocol/bulk-reads.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -18,7 +17,13 @@ import { type Found, statusOf } from "../state/core/queries.ts";
 import { withDataSet } from "../state/core/data-sets.ts";
 import { pathSteps, resolvePath } from "../state/namespace/path-walk.ts";
 import { listedLayouts } from "./access/block-tokens.ts";
-import { isNeverSynced, type MasterParts, type MasterServer, readBarrier } from "./context.ts";
+import {
+  isNeverSynced,
+  type MasterParts,
+  type MasterServer,
+  readBarrier,
+  waitForUfs,
+} from "./context.ts";
 import { revalidatePath } from "./fresh-paths.ts";
 import { leaseBarrier } from "./lease-barrier.ts";
 import { lookupCoverOf } from "./lookup-covers.ts";
@@ -44,7 +49,7 @@ export function serveResolveFiles(server: MasterServer, parts: MasterParts): voi
       // A follower serves a batch of known files, and redirects it at the first other one.
       const together = { caller, start, isBackground: keep !== undefined, noSymlinks: true };
       const loading = parts.leading()?.observer.loadPaths(paths, together, signal);
-      if (loading !== undefined) await waitForUfs(signal, loading);
+      if (loading !== undefined) await waitForUfs(parts, signal, loading);
       const options = { caller, start, follow: true, noSymlinks: start !== undefined };
       const read = {
         consistency: "linearizable",

@@ -5,7 +5,6 @@
  * a UFS or a worker are recorded there too, so a retry cannot have a different outcome.
  */
 import { randomUUID } from "node:crypto";
-import { waitForUfs } from "../../lib/waits.ts";
 import { type ErrorCode, hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId, SessionId } from "../../lib/ids.ts";
 import type { Command, Request } from "../../rpc/protocol/commands.ts";
@@ -27,7 +26,13 @@ import { writebackOpOf } from "../state/core/op-queries.ts";
 import { isDecided, sequenceWindow } from "../state/sessions/session-table.ts";
 import { postOpAttributesOf } from "../reads/post-op-attributes.ts";
 import { checkUfs, ufsToCheck } from "../ufs-sync/mount-check.ts";
-import { isFresh, type MasterParts, type MasterServer, readBarrier } from "./context.ts";
+import {
+  isFresh,
+  type MasterParts,
+  type MasterServer,
+  readBarrier,
+  waitForUfs,
+} from "./context.ts";
 import { costOfRows } from "../auth/fair-calls.ts";
 import type { Outcome } from "../runtime/proposer.ts";
 import { inheritedChanges, preservePrefixRights } from "./prefix-rights.ts";
@@ -265,6 +270,7 @@ async function mutateWhenReady(
   };
   const hadName = received.commands.map(hasName);
   await waitForUfs(
+    parts,
     signal,
     Promise.all(names.map((name) => observer.writeChecks.checkName(name, signal))),
   );
@@ -277,11 +283,11 @@ async function mutateWhenReady(
     return await proposer.submit(refused(received, { index, code: "Stale", detail }), signal);
   }
   if (endsWriteback(received)) await finishDelayedUploads(parts, signal);
-  const absent = await waitForUfs(signal, loadForCommands(parts, received.commands, signal));
+  const absent = await waitForUfs(parts, signal, loadForCommands(parts, received.commands, signal));
   await preservePrefixRights(parts, received, signal);
   const request = absent.length === 0 ? received : { ...received, absent };
   const checked = queriesUfs(parts, request)
-    ? await waitForUfs(signal, checkAgainstUfs(parts, request, signal))
+    ? await waitForUfs(parts, signal, checkAgainstUfs(parts, request, signal))
     : request;
   // `absent` lists names that were not found in the UFS. If leadership has changed since, another
   // leader may have renamed their directories and the list may be out of date, so make the client

@@ -3,7 +3,6 @@
  * walks it, which lets it resume after a leader change.
  */
 import { WeirError } from "../../lib/errors.ts";
-import { waitForUfs } from "../../lib/waits.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { permission } from "../../rpc/inode-rules/access.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
@@ -21,6 +20,7 @@ import {
   type MasterParts,
   type MasterServer,
   readBarrier,
+  waitForUfs,
 } from "./context.ts";
 import { requireAccess } from "../auth/read-permissions.ts";
 import { edgeOf } from "../state/core/queries.ts";
@@ -67,14 +67,18 @@ export function serveSync(server: MasterServer, parts: MasterParts): void {
     // age.
     const since = Math.max(requested, 0);
     const waitMs = Math.min(request.waitMs, maxWaitMs);
-    const synced = await observer.syncWithin(directory, { since, waitMs }, signal);
+    const synced = await waitForUfs(
+      parts,
+      signal,
+      observer.syncWithin(directory, { since, waitMs }, signal),
+    );
     return { since, done: synced.isDone, ...synced.counts };
   });
 
   server.handle(masterApi.syncName, async ({ parent, name, caller }, { signal }) => {
     const { observer } = await confirmedLeader(parts, signal);
     directoryFor(parts, caller, parent);
-    return observer.syncName(parent, name, signal);
+    return waitForUfs(parts, signal, observer.syncName(parent, name, signal));
   });
 
   server.handle(masterApi.notifyChanges, async ({ events }, { signal }) => {
@@ -91,7 +95,7 @@ export function serveSync(server: MasterServer, parts: MasterParts): void {
     const directory = existingInode(metastore, parent);
     const needed = permission.write | permission.execute;
     requireAccess(metastore, caller, directory, needed, `Cannot create in directory ${parent}`);
-    await waitForUfs(signal, observer.writeChecks.checkNew({ parent, name }, signal));
+    await waitForUfs(parts, signal, observer.writeChecks.checkNew({ parent, name }, signal));
     return { isFree: directory.loaded && edgeOf(metastore, parent, name) === undefined };
   });
 
@@ -102,7 +106,7 @@ export function serveSync(server: MasterServer, parts: MasterParts): void {
       throw new WeirError("InvalidArgument", `${operation}: expected at most ${maxObserved}`);
     }
     const leader = await confirmedLeader(parts, signal);
-    await leader.observer.loadAttributes([parent], signal);
+    await waitForUfs(parts, signal, leader.observer.loadAttributes([parent], signal));
     requireAccess(
       metastore,
       caller,
@@ -113,11 +117,9 @@ export function serveSync(server: MasterServer, parts: MasterParts): void {
     // Invalid names must not reach the UFS. The command that follows reports them.
     const isUsable = (name: string) => isValidName(name) && !name.startsWith(temporaryPrefix);
     if (!below.every(isUsable)) return { observed: [] };
+    const usable = { ...request, names: names.filter(isUsable) };
     return {
-      observed: await leader.observer.observeNames(
-        { ...request, names: names.filter(isUsable) },
-        signal,
-      ),
+      observed: await waitForUfs(parts, signal, leader.observer.observeNames(usable, signal)),
     };
   });
 

@@ -122,6 +122,7 @@ export function serveWriteback(server: MasterServer, parts: MasterParts): void {
         writeType: node.writeType ?? nearestValue(metastore, inode, "writeType"),
         failure: tagging.failed?.error,
       },
+      lacksWorker: op && (progress?.errorCode === "Lost" || leader.dispatcher.lacksWorker(op.id)),
     };
   });
 }

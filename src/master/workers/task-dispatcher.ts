@@ -21,6 +21,7 @@ import { WeirError } from "../../lib/errors.ts";
 import { oncePerIteration } from "../../lib/event-loop.ts";
 import type { MountId, WorkerId, WritebackOpId } from "../../lib/ids.ts";
 import { scopedWait } from "../../lib/scoped-wait.ts";
+import { WaitedTime } from "../../lib/waited-time.ts";
 import { isLookup, mountUsedBy, opsOf, type Task } from "../../rpc/protocol/tasks.ts";
 import type { TaskResult } from "../../rpc/protocol/worker/task-results.ts";
 import { batchConcurrency } from "../../rpc/protocol/worker/ufs-actions.ts";
@@ -49,6 +50,8 @@ const tasksPerTerm = 2 ** 32;
 const termsInIds = 2 ** 20;
 /** How long a task waits for a preferred worker before it accepts any other. */
 const preferenceMs = 1000;
+/** Any worker is without an open poll now and then. A longer wait for one is a stall. */
+const minStallMs = 200;
 
 export interface Placement {
   /** Restricts the task to this worker. */
@@ -72,6 +75,8 @@ interface Queued {
   readonly queuedMs: number;
   /** The task's mount, if that has rate limits. */
   limitedMount?: MountId | undefined;
+  /** Since when the task has waited for a worker, rather than for a slot of its mount. */
+  stalledAtMs?: number | undefined;
   /** True if the task was sent before, so a worker may already be running it. */
   readonly mayBeRunning?: boolean;
   resolve(result: TaskResult): void;
@@ -97,6 +102,8 @@ type WithoutId<T> = T extends Task ? Omit<T, "taskId"> : never;
 export type NewTask = WithoutId<Task>;
 
 export class TaskDispatcher {
+  /** The time in which reads of UFS metadata have waited for a worker that was down. */
+  readonly stalls = new WaitedTime();
   readonly #clock: Clock;
   readonly #registry: WorkerRegistry;
   readonly #isLive: (worker: WorkerId) => boolean;
@@ -171,9 +178,19 @@ export class TaskDispatcher {
 
   /** Returns whether a task on the mount that prefers this worker is likely to start soon. */
   isResponsive(worker: WorkerId, mount: MountId): boolean {
-    const registry = this.#registry;
-    const isUp = registry.mayBeRunning(worker) && registry.silentMs(worker) <= silentAfterMs;
-    return isUp && this.#takesTasks(worker) && registry.reaches(worker, mount);
+    return this.#isUp(worker) && this.#takesTasks(worker) && this.#registry.reaches(worker, mount);
+  }
+
+  /** Returns whether a write-back operation was sent to a worker that is down, or finds none. */
+  lacksWorker(op: WritebackOpId): boolean {
+    const isOfOp = ({ task }: Queued) => task.kind === "writebackOp" && opsOf(task).includes(op);
+    for (const { worker, queued } of this.#assigned.values())
+      if (isOfOp(queued)) return !this.#isUp(worker);
+    return this.#queue.find(isOfOp)?.stalledAtMs !== undefined;
+  }
+
+  #isUp(worker: WorkerId): boolean {
+    return this.#registry.mayBeRunning(worker) && this.#registry.silentMs(worker) <= silentAfterMs;
   }
 
   /** Returns the write-back operations whose tasks have not been sent to a worker yet. */
@@ -297,7 +314,7 @@ export class TaskDispatcher {
     for (const [taskId, assigned] of [...this.#assigned]) {
       if (assigned.worker !== poll.worker || hasTask(poll, taskId, assigned)) continue;
       this.#assigned.delete(taskId);
-      this.#queue.unshift(forResend(assigned));
+      this.#queue.unshift({ ...forResend(assigned), stalledAtMs: assigned.queued.queuedMs });
     }
     if (this.#queue.length > 0) this.#planRound();
   }
@@ -315,6 +332,7 @@ export class TaskDispatcher {
         "readSaved",
       ].includes(queued.task.kind);
       if (isRead && queued.placement.only === undefined) {
+        queued.stalledAtMs = queued.queuedMs;
         this.#queue.unshift(queued);
         this.#planRound();
       } else queued.reject(gone(worker, reason));
@@ -362,6 +380,9 @@ export class TaskDispatcher {
     ];
     for (const queued of inOrder) {
       const { urgent, only, prefer = [] } = queued.placement;
+      const { stalledAtMs = now } = queued;
+      if (urgent && now - stalledAtMs >= minStallMs && readsUfs(queued.task))
+        this.stalls.add(stalledAtMs, now);
       // `#giveUp` does not cover a worker that fell silent before the task was queued.
       if (only !== undefined && this.#isStranded(queued, only)) {
         queued.reject(gone(only, this.#isLive(only) ? "does not respond" : "was lost"));
@@ -390,6 +411,7 @@ export class TaskDispatcher {
       const waiting = isSmall ? open.find((load) => load.lookupPoll !== undefined) : undefined;
       const chosen = preferred ?? (mayWait ? undefined : (waiting ?? leastLoaded(open)));
       if (chosen === undefined) {
+        queued.stalledAtMs = mayWait || polling.length === 0 ? stalledAtMs : undefined;
         left.push(queued);
         continue;
       }
@@ -545,6 +567,10 @@ function hasTask({ taskIds, connection }: Poll, taskId: number, assigned: Assign
 function forResend({ queued, worker }: Assigned): Queued {
   if (!writesUfs(queued.task)) return queued;
   return { ...queued, placement: { ...queued.placement, only: worker }, mayBeRunning: true };
+}
+
+function readsUfs(task: Task): boolean {
+  return mountOfTask(task) !== undefined && !writesUfs(task);
 }
 
 function writesUfs({ kind }: Task): boolean {

@@ -16,6 +16,7 @@ import type { SessionId } from "../../lib/ids.ts";
 import { durationText } from "../../lib/units.ts";
 import type { RetryPolicy } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
+import { asWait } from "../../lib/waits.ts";
 import type { Method } from "../tcp/method.ts";
 import type { Actor, Caller } from "../protocol/namespace.ts";
 import { askMaster } from "./ask-master.ts";
@@ -333,7 +334,12 @@ export class MasterConnection {
         if (pauseMs >= leftMs() && failure.code === "Busy") await wait.extendIfSilent("any");
         if (pauseMs >= leftMs()) throw tooLate(failure);
         try {
-          await sleep(tokenPauseMs ?? pauseMs, signal, this.#clock);
+          const paused = {
+            cause: "master",
+            method: method.name,
+            isContinued: isThrottled,
+          } as const;
+          await asWait(paused, sleep(tokenPauseMs ?? pauseMs, signal, this.#clock));
         } catch (cause) {
           throw new WeirError("Cancelled", `Cannot finish "${method.name}": it was cancelled`, {
             cause,

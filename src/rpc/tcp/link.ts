@@ -1,7 +1,7 @@
 /** One connection of an `RpcClient`: its login, its calls in flight, and its liveness checks. */
 import type { TLSSocket } from "node:tls";
 import { DeadlineSweep } from "../../lib/deadline-sweep.ts";
-import { endWait, startWait } from "../../lib/waits.ts";
+import { endWait, startWait, waitChannel } from "../../lib/waits.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { thisBuild } from "../../lib/package.ts";
 import { durationText } from "../../lib/units.ts";
@@ -83,8 +83,9 @@ export class PendingCall<S> implements Pending {
   readonly #deadlineMs: number;
   readonly #resolve: (answer: S) => void;
   readonly #reject: (error: WeirError) => void;
-  readonly #startMs = startWait();
+  readonly #start = startWait();
   #ufsMs = 0;
+  #workerMs = 0;
   #id = 0;
   #signal: AbortSignal | undefined;
   #onAbort: (() => void) | undefined;
@@ -124,7 +125,8 @@ export class PendingCall<S> implements Pending {
   }
 
   item(body: Body): void {
-    if (this.#startMs !== undefined) this.#ufsMs = decodeBody(ufsWait, body, "UFS wait");
+    if (!waitChannel.hasSubscribers) return;
+    [this.#workerMs, this.#ufsMs] = [this.#ufsMs, decodeBody(ufsWait, body, "UFS wait")];
   }
 
   reply(body: Body | undefined): void {
@@ -140,7 +142,8 @@ export class PendingCall<S> implements Pending {
   }
 
   fail(error: WeirError): void {
-    this.#end();
+    // A server that is alive has had no chance to say what the call was waiting for.
+    this.#end(error.code === "DeadlineExceeded" && this.#link.answersPings);
     this.#reject(error);
   }
 
@@ -151,9 +154,11 @@ export class PendingCall<S> implements Pending {
     link.cancel(this.#id, new WeirError("DeadlineExceeded", reason, { outcome: link.outcome }));
   }
 
-  #end(): void {
-    const server = this.#link.serverRole;
-    endWait(this.#startMs, { server, method: this.#method.name, ufsMs: this.#ufsMs });
+  #end(isContinued = false): void {
+    if (waitChannel.hasSubscribers) {
+      const parts = { ufsMs: this.#ufsMs, workerMs: this.#workerMs, isContinued };
+      endWait(this.#start, { cause: this.#link.serverRole, method: this.#method.name, ...parts });
+    }
     if (this.#onAbort !== undefined) this.#signal?.removeEventListener("abort", this.#onAbort);
   }
 }
@@ -378,6 +383,10 @@ export class Link {
     this.#prober ??= setInterval(() => this.#probe(), probeEveryMs);
     if (pending.isWatched) this.#watcher ??= setInterval(() => this.#checkSilence(), watchEveryMs);
     return id;
+  }
+
+  get answersPings(): boolean {
+    return this.isAccepted && this.#silentProbes <= 1;
   }
 
   get isSilent(): boolean {

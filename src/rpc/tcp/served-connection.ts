@@ -2,7 +2,7 @@
 import type { Socket } from "node:net";
 import { TLSSocket } from "node:tls";
 import { untrustedFrameBytes } from "../../lib/codec/framing.ts";
-import { takeUfsWaitMs } from "../../lib/waits.ts";
+import { takeServerWaitMs } from "../../lib/waits.ts";
 import { DeadlineSweep } from "../../lib/deadline-sweep.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import { type Leave, Overloaded } from "../../lib/fair-queue.ts";
@@ -114,8 +114,8 @@ class ServedCall implements CallContext {
     return (this.request = decodeBody(method.request, body, method.name));
   }
 
-  takeUfsWaitMs(): number | undefined {
-    return this.#controller && takeUfsWaitMs(this.#controller.signal);
+  takeWaitMs(cause: "ufs" | "worker"): number | undefined {
+    return this.#controller && takeServerWaitMs(this.#controller.signal, cause);
   }
 
   charge(cost: number): void {
@@ -547,9 +547,11 @@ export class ServedConnection {
 
   #sendUfsWait(call: ServedCall): void {
     // A stream has no `receivedMs`, and its client would take the frame for one of its items.
-    const ms = call.receivedMs === undefined ? undefined : call.takeUfsWaitMs();
-    if (ms === undefined) return;
-    this.#connection.send({ kind: "item", id: call.id, body: encodeBody(ufsWait, ms) });
+    if (call.receivedMs === undefined) return;
+    const [workerMs, ufsMs] = [call.takeWaitMs("worker"), call.takeWaitMs("ufs")];
+    if ((workerMs ?? ufsMs) === undefined) return;
+    for (const ms of workerMs === undefined ? [ufsMs!] : [workerMs, ufsMs ?? 0])
+      this.#connection.send({ kind: "item", id: call.id, body: encodeBody(ufsWait, ms) });
   }
 
   #release(call: ServedCall): void {

@@ -27,7 +27,10 @@ export const refusalId = 0;
 /** The call id and body of the item frames in which a master announces its confirmed `Revocations`. */
 export const announcementId = 0;
 export const announcement = list(text);
-/** The body of an item frame before a call's response: the milliseconds that it waited for the UFS. */
+/**
+ * The body of an item frame before a call's response. The last one has the milliseconds that the call
+ * waited for the UFS. One before it, which format 17 ignores, has those for a missing worker.
+ */
 export const ufsWait = unsigned();
 /** Error messages are truncated to this length, because they may quote untrusted input. */
 const longestMessage = 1024;

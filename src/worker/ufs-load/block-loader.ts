@@ -44,6 +44,7 @@ import type { ObjectRights } from "./object-rights.ts";
 import { Origins, type OriginsOptions } from "./origins.ts";
 import { Overflow } from "./overflow.ts";
 import type { Source, UfsReads } from "./ufs-reads.ts";
+import { UfsTime } from "./ufs-time.ts";
 
 export interface BlockLoaderOptions extends OriginsOptions {
   readonly throttles?: { isLimited(mount: MountId): boolean };
@@ -308,8 +309,11 @@ export class BlockLoader {
       isBackground: true,
     } as const;
     const others = this.#origins.othersFor(range, ufs, miss);
+    const ufsTime = new UfsTime();
+    const noteWait = ufsTime.observe(signal);
     const isKept = await this.#origins.hinted.add(key, range, {
-      enqueue: (work) => this.#fetcher.queue.run(request, work),
+      ufsTime,
+      enqueue: (work) => this.#fetcher.queue.run(request, ufsTime, work),
       fetch: async (isAwaited) => {
         const priority = (): Priority => (isAwaited() ? "demand" : "load");
         const from = {
@@ -317,11 +321,13 @@ export class BlockLoader {
           others,
           signal: this.#closing.signal,
           isHint: true,
+          ufsTime,
         };
         const read = (part: Range) => Array.fromAsync(this.#origins.read(range, part, from));
         return Buffer.concat((await Promise.all(parts.map(read))).flat());
       },
     });
+    noteWait();
     if (!isKept && !(cache && (await store()))) throw noSpace(range);
   }
 

@@ -5,16 +5,20 @@
  */
 import { pageBytes } from "../../blocks/pages.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
+import type { UfsTime } from "./ufs-time.ts";
 
 /** One lane gets only this much of the memory, so that a slow UFS cannot stall the rest. */
 const laneShare = 0.8;
 /** The most requests of one lane. It equals the limit of a UFS's guard, which waits only briefly. */
 const maxRequests = 256;
 
+/** Takes the share of its time that the fetch which made room has waited for the UFS. */
+type Start = (ufsShare: number) => void;
+
 /** The waiting fetches of each file. Files take turns, so a scan does not delay a small read. */
 type Waiting = Map<
   InodeId,
-  { readonly bytes: number; readonly sharedBytes: number; readonly start: () => void }[]
+  { readonly bytes: number; readonly sharedBytes: number; readonly start: Start }[]
 >;
 
 interface Lane {
@@ -46,9 +50,13 @@ export class FetchQueue {
     this.#maxBytes = maxBytes;
   }
 
-  /** Runs `work` when there is memory for `length` bytes. */
+  /**
+   * Runs `work` when there is memory for `length` bytes. The wait for that is the UFS's doing as far as
+   * the UFS has held up the fetch that made room.
+   */
   async run(
     { mountId, isForwarded, inode, length, isBackground }: Request,
+    ufsTime: UfsTime,
     work: () => Promise<void>,
   ): Promise<void> {
     const bytes = Math.max(
@@ -65,20 +73,26 @@ export class FetchQueue {
       demanded: new Map(),
       background: new Map(),
     }));
-    await new Promise<void>((start) => {
+    const queuedMs = performance.now();
+    const share = await new Promise<number>((start) => {
       const files = isBackground ? lane.background : lane.demanded;
       const waiting = files.get(inode) ?? [];
       files.set(inode, waiting);
       waiting.push({ bytes, sharedBytes, start });
       this.#serve(lane);
     });
+    const startMs = performance.now();
+    ufsTime.add((startMs - queuedMs) * share);
+    const beforeMs = ufsTime.totalMs;
     try {
       await work();
     } finally {
+      ufsTime.stop();
+      const ufsShare = Math.min(1, (ufsTime.totalMs - beforeMs) / (performance.now() - startMs));
       this.#usedBytes -= sharedBytes;
       lane.usedBytes -= bytes;
       const neediest = [...this.#lanes.values()].sort((a, b) => a.usedBytes - b.usedBytes);
-      for (const each of neediest) this.#serve(each);
+      for (const each of neediest) this.#serve(each, ufsShare || 0);
       if (lane.usedBytes === 0) this.#lanes.delete(key);
     }
   }
@@ -93,12 +107,16 @@ export class FetchQueue {
     this.#serve(lane);
   }
 
-  #serve(lane: Lane): void {
-    this.#start(lane, lane.demanded, 1);
-    if (lane.demanded.size === 0) this.#start(lane, lane.background, 1 / 2);
+  #serve(lane: Lane, ufsShare = 0): void {
+    this.#start(lane, lane.demanded, { share: 1, ufsShare });
+    if (lane.demanded.size === 0) this.#start(lane, lane.background, { share: 1 / 2, ufsShare });
   }
 
-  #start(lane: Lane, files: Waiting, share: number): void {
+  #start(
+    lane: Lane,
+    files: Waiting,
+    { share, ufsShare }: { share: number; ufsShare: number },
+  ): void {
     for (const [inode, waiting] of files) {
       const { bytes, sharedBytes, start } = waiting[0]!;
       const fits =
@@ -110,7 +128,7 @@ export class FetchQueue {
       waiting.shift();
       files.delete(inode);
       if (waiting.length > 0) files.set(inode, waiting);
-      start();
+      start(ufsShare);
     }
   }
 }

@@ -177,7 +177,7 @@ export class Fetcher {
       length,
       isBackground,
     };
-    await this.queue.run(request, async () => {
+    await this.queue.run(request, fetch.ufsTime, async () => {
       try {
         if (!fetch.isAbandoned) {
           await this.#fill(fetch, block, source, others);

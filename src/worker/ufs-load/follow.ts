@@ -63,10 +63,11 @@ export async function* bypass<S extends Sent>(
 ): AsyncIterable<Uint8Array | S> {
   const memory = length > pageBytes ? sharedBuffer(Math.min(bypassBytes, length)) : undefined;
   const ufsTime = new UfsTime();
+  let noteWait: (() => void) | undefined = ufsTime.observe(signal);
   try {
-    let noteWait = ufsTime.observe(signal);
     for await (const chunk of read({ into: memory && (() => memory), ufsTime })) {
       noteWait();
+      noteWait = undefined;
       const isLent = chunk.buffer === memory?.buffer;
       let at = 0;
       if (isLent && demand?.stored !== undefined) {
@@ -77,6 +78,9 @@ export async function* bypass<S extends Sent>(
       if (at < chunk.length) yield isLent ? Buffer.from(chunk.subarray(at)) : chunk;
       noteWait = ufsTime.observe(signal);
     }
+  } catch (error) {
+    noteWait?.();
+    throw error;
   } finally {
     if (memory !== undefined) recycle(memory);
   }

@@ -7,6 +7,7 @@
  */
 import { type Clock, systemClock } from "../../lib/clock.ts";
 import { readMemory } from "./memory.ts";
+import type { UfsTime } from "./ufs-time.ts";
 
 interface Range {
   readonly offset: number;
@@ -16,6 +17,7 @@ interface Range {
 interface Hint extends Range {
   unreadBytes: number;
   isAwaited?: true;
+  readonly ufsTime: UfsTime | undefined;
   readonly cancelExpiry: () => void;
   /** Set once the fetch has started. Resolves to undefined if it fails. */
   content?: Promise<Uint8Array | undefined>;
@@ -48,6 +50,7 @@ export class HintedRanges {
     key: string,
     { offset, length }: Range,
     steps: {
+      readonly ufsTime?: UfsTime;
       enqueue(work: () => Promise<void>): Promise<void>;
       fetch(isAwaited: () => boolean): Promise<Uint8Array>;
     },
@@ -56,7 +59,13 @@ export class HintedRanges {
     if (Math.max(minBytes, length) > this.#freeBytes) return false;
     this.#freeBytes -= Math.max(minBytes, length);
     const cancelExpiry = this.#clock.after(hintLifetimeMs, () => this.#drop(key, hint));
-    const hint: Hint = { offset, length, unreadBytes: length, cancelExpiry };
+    const hint: Hint = {
+      offset,
+      length,
+      unreadBytes: length,
+      cancelExpiry,
+      ufsTime: steps.ufsTime,
+    };
     this.#hints.set(key, hint);
     await steps.enqueue(async () => {
       if (this.#hints.get(key) !== hint) return;
@@ -66,15 +75,26 @@ export class HintedRanges {
     return true;
   }
 
-  /** Returns the bytes of a range, if a hint has them or is fetching them. */
-  take(key: string, { offset, length }: Range): Promise<Uint8Array | undefined> | undefined {
+  /**
+   * Returns the bytes of a range, if a hint has them or is fetching them. `ufsTime` gets only the UFS's
+   * part of that wait, since other workers may supply the hint.
+   */
+  take(
+    key: string,
+    { offset, length }: Range,
+    ufsTime?: UfsTime,
+  ): Promise<Uint8Array | undefined> | undefined {
     const hint = this.#hints.get(key);
     if (hint === undefined) return undefined;
     const from = offset - hint.offset;
     if (from < 0 || from + length > hint.length) return undefined;
     hint.isAwaited = true;
     if (hint.content === undefined || (hint.unreadBytes -= length) <= 0) this.#drop(key, hint);
-    return hint.content?.then((bytes) => bytes?.subarray(from, from + length));
+    const beforeMs = hint.ufsTime?.totalMs ?? 0;
+    return hint.content?.then((bytes) => {
+      ufsTime?.add((hint.ufsTime?.totalMs ?? 0) - beforeMs);
+      return bytes?.subarray(from, from + length);
+    });
   }
 
   clear(): void {

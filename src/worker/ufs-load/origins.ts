@@ -112,22 +112,17 @@ export class Origins {
     const { blockOffset } = from.source;
     const source = { ...from.source, into: into && ((at: number) => into(at - blockOffset)) };
     const { inode } = block.blockFile;
-    const hint =
-      !from.isHint &&
-      this.hinted.take(stripeKey(this.#options.blockStore, block, range.offset), range);
-    if (hint) {
-      ufsTime?.start();
-      const hinted = await hint;
-      ufsTime?.stop();
-      if (hinted) {
-        yield hinted;
-        return;
-      }
+    const key = stripeKey(this.#options.blockStore, block, range.offset);
+    const hint = from.isHint === true ? undefined : this.hinted.take(key, range, ufsTime);
+    const hinted = hint && (await hint);
+    if (hinted) {
+      yield hinted;
+      return;
     }
     const isObject = isDataSetId(inode) && source.mountId !== rootMountId;
     const copy = isObject ? plainCopyOf({ ...block, fingerprint: source.fingerprint }) : undefined;
     const plain = copy && { mountId: source.mountId, path: source.path, ...copy };
-    const converted = plain && (await this.#fromPlainCopy(block, range, plain, signal));
+    const converted = plain && (await this.#fromPlainCopy(block, range, plain, from));
     if (converted) {
       yield converted;
       return;
@@ -182,15 +177,17 @@ export class Origins {
    * Returns a range of a public copy, if it was cached while its data set was private.
    * @throws NotPublic, also for an object that is known to be private
    */
-  async #fromPlainCopy(block: Block, range: Range, plain: PlainObject, signal: AbortSignal) {
+  async #fromPlainCopy(block: Block, range: Range, plain: PlainObject, from: OriginRead) {
     const { blockStore } = this.#options;
+    const { signal, ufsTime } = from;
     requirePublic(this.rights.known(plain));
     const [own, end] = [{ ...block, blockFile: plain.blockFile }, range.offset + range.length];
     if (!blockStore.isScanned)
       await lookUp(this.#options.blockStore, own, range.offset).catch(() => undefined);
     const cached = blockStore.stripes.find(own, range.offset, end);
     if (cached?.end !== end) return undefined;
-    requirePublic(await this.rights.find(plain, signal));
+    ufsTime?.start();
+    requirePublic(await this.rights.find(plain, signal).finally(() => ufsTime?.stop()));
     const { blockFile, index, offset } = cached;
     const read = async () =>
       buffer(blockStore.read(blockFile.id, index, { offset, length: range.length }));

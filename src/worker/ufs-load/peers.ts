@@ -14,6 +14,7 @@ import type { BlockClient, BlockRead, ReadControl, UfsSource } from "../../block
 import { type Clock, waitAtMost } from "../../lib/clock.ts";
 import { hasCode, redirectOf } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
+import { noteServerWait } from "../../lib/waits.ts";
 import type { StripeAt } from "../../rpc/placement.ts";
 import { neverHeardMs } from "../../rpc/protocol/types/workers.ts";
 import { isSilent } from "../../rpc/protocol/worker-silence.ts";
@@ -108,8 +109,9 @@ export class Peers {
 
   /** Returns whether a neighbor has accepted and cached a range. */
   async offer(neighbor: WorkerId, range: BlockRead, signal: AbortSignal): Promise<boolean> {
+    const control = { signal, onUfsWait: (ms: number) => noteServerWait(signal, "ufs", ms) };
     try {
-      await readRange(this.#options.client, neighbor, { ...range, keep: "load" }, { signal });
+      await readRange(this.#options.client, neighbor, { ...range, keep: "load" }, control);
       return true;
     } catch (error) {
       signal.throwIfAborted();

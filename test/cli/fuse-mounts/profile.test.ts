@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { Profile, summaryText } from "../../../src/cli/fuse-mounts/profile.ts";
 
 describe("a mount's profile", () => {
-  const times = { ms: 10, masterMs: 2, workerMs: 3, ufsMs: 4 };
+  const times = { ms: 10, masterMs: 2, workerMs: 3, ufsMs: 4, lockMs: 0.5 };
   const call = { time: "", operation: "read", size: 0, result: "ok", ...times };
 
   it("groups paths by depth, and shows the most expensive", () => {
@@ -13,7 +13,13 @@ describe("a mount's profile", () => {
     profile.add({ lostLines: 7 });
     const text = summaryText(profile.summary("total"));
     assert.match(text, /: 3 calls, and 7 that were not recorded\n/);
-    assert.match(text, /UFS +PATH\n +2 +1 +20 +2 +4 +6 +8 +\/a\/b\n\n$/);
+    assert.match(text, /LOCKS +PATH\n +2 +1 +20 +1 +4 +6 +8 +1 +\/a\/b\n\n$/);
+  });
+
+  it("says that it cannot measure the reads of files that were opened with passthrough", () => {
+    const profile = new Profile({ top: 1 });
+    profile.add({ ...call, operation: "open", isPassthrough: true });
+    assert.match(summaryText(profile.summary("total")), /Not measured: .* 1 open with passthrough/);
   });
 
   it("keeps a bounded number of paths, and still finds one that becomes expensive late", () => {

@@ -9,10 +9,9 @@ describe("the process name in a trace", () => {
 
   beforeEach(() => {
     original = readFileSync(comm, "utf8").trimEnd();
-    tracer = new Tracer(undefined);
+    tracer = new Tracer(undefined, "superuser");
   });
   afterEach(() => {
-    tracer.close();
     writeFileSync(comm, original);
   });
 
@@ -20,7 +19,7 @@ describe("the process name in a trace", () => {
   function countAs(name: string, calls: number, pid = process.pid): number {
     writeFileSync(comm, name);
     const names: unknown[] = [];
-    for (let i = 0; i < calls; i++) tracer.trace({ pid }, 0, (trace) => names.push(trace.process));
+    for (let i = 0; i < calls; i++) tracer.trace({ pid }, (trace) => names.push(trace.process));
     return names.filter((each) => each === `${name}[${process.pid}]`).length;
   }
 

@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { type ChildProcess, spawn } from "node:child_process";
 import { randomBytes } from "node:crypto";
+import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import * as fs from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -201,6 +202,21 @@ describe("the readers of a mount [needs: fuse] [needs: root]", function () {
     await run('epoch("threads/gate/set")');
     const after = await statsOf("threads").finally(() => log.close());
     assert.equal(after.fastRequests, before.fastRequests);
+  });
+
+  it("go on for other users while an ordinary user reads the access log", async () => {
+    const run = program();
+    await warmUp(run, "threads", "threads/gate/set");
+    const script = "exec 3< threads/.weir/accesslog; echo open; read end";
+    const ids = { uid: 4243, gid: 4243 };
+    const reader = spawn("sh", ["-c", script], { cwd: home, ...ids });
+    try {
+      await once(reader.stdout, "data");
+      await untilFast("threads", 1, () => run('epoch("threads/gate/set")'));
+    } finally {
+      reader.stdin.end();
+      await once(reader, "close");
+    }
   });
 
   it("refuse a user as soon as a revocation returns, but keep the user's open files", async () => {

@@ -9,6 +9,7 @@ import { promisify } from "node:util";
 import type { Summary } from "../../../src/cli/fuse-mounts/profile.ts";
 import { WeirClient } from "../../../src/client/client.ts";
 import type { Health } from "../../../src/client/monitoring/problems.ts";
+import type { AccessLine } from "../../../src/lib/access-log.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { unmount } from "../../../src/lib/os/unmount.ts";
 import { s3Store } from "../../ecosystem/stores/support/s3-store.ts";
@@ -28,6 +29,7 @@ describe("weir fuse profile [needs: fuse] [needs: root]", function () {
   let cluster: LocalCluster;
   const mounts = new Map<string, ControlledProcess>();
   const sh = (script: string) => promisify(execFile)("sh", ["-ec", script], { cwd: home });
+  const asUser = "setpriv --reuid=4242 --regid=4242 --clear-groups";
   const rowOf = (rows: Summary["paths"], name: string) =>
     rows.find((row) => row.name === name) ?? assert.fail(`no ${name} in ${JSON.stringify(rows)}`);
 
@@ -45,6 +47,8 @@ describe("weir fuse profile [needs: fuse] [needs: root]", function () {
     await client.mounts.add("/s3", uri, { options });
     for (const name of ["local", "remote"]) {
       await bucket.put(`${name}/deep/cold`, "text");
+      await bucket.put(`${name}/warm/file`, "x".repeat(100_000));
+      for (const file of ["hit", "miss"]) await bucket.put(`${name}/${file}`, "x".repeat(2 ** 23));
       const args = ["--mount", join(home, name), "-o", `allow_other,subdir=/s3/${name}`];
       const environment = { WEIR_CLIENT_SHORT_CIRCUIT: String(name === "local") };
       mounts.set(name, cluster.process(name, "fuse", args, environment));
@@ -63,6 +67,15 @@ describe("weir fuse profile [needs: fuse] [needs: root]", function () {
     await store?.close();
     await rm(home, { recursive: true, force: true });
   });
+
+  /** Keeps all workers down for 3 s, and starts `work` meanwhile. */
+  async function restartWorkers(work?: () => Promise<unknown>) {
+    await Promise.all(cluster.workers.map((worker) => worker.kill()));
+    const working = work?.();
+    await sleep(3000);
+    for (const worker of cluster.workers) worker.start();
+    await Promise.all([working, ...cluster.workers.map((worker) => worker.ready(120_000))]);
+  }
 
   /** Profiles `work`, interrupts the command once it has printed `last`, and returns the total. */
   async function profile(mount: string, last: string, work: () => Promise<unknown>) {
@@ -93,6 +106,28 @@ describe("weir fuse profile [needs: fuse] [needs: root]", function () {
     });
   }
 
+  for (const mount of ["local", "remote"]) {
+    it(`blames a slow bucket for a large ${mount} read, but not for a cached one beside it`, async () => {
+      await weir(cluster.configPath, "fs", "load", `/s3/${mount}/hit`);
+      // A co-located worker puts a request off after 1.5 s.
+      let delays = 1;
+      tap.afterCall = ({ method, headers }) =>
+        sleep(
+          method === "GET" && /^bytes=[1-9]\d{6}/.test(headers.range ?? "") && delays-- > 0
+            ? 4000
+            : 30,
+        );
+      const script = `cd ${mount}; rm -f ../read; (cat miss > /dev/null; touch ../read) &
+        until [ -e ../read ]; do dd if=hit of=/dev/null bs=1M iflag=direct status=none; sleep 0.1; done
+        wait; mkdir end-of-reads`;
+      const { paths } = await profile(mount, "mkdir", () => sh(script));
+      tap.afterCall = () => sleep(30);
+      const [hit, miss] = [rowOf(paths, "/hit"), rowOf(paths, "/miss")];
+      assert.equal(hit.ufsMs, 0, JSON.stringify(paths));
+      assert.ok(miss.ufsMs > miss.workerMs + miss.mountMs, JSON.stringify(paths));
+    });
+  }
+
   it("counts calls by operation, process and path", async () => {
     let pid = "";
     const { scope, operations, processes, paths } = await profile("local", "rmdir", async () => {
@@ -118,10 +153,84 @@ describe("weir fuse profile [needs: fuse] [needs: root]", function () {
     assert.match((await weirIn({ cwd: home }, args)).stdout, /^Total of .*: \d+ calls?\n/);
   });
 
-  it("has a log that other users cannot read", async () => {
-    const script = "setpriv --reuid=4242 --regid=4242 --clear-groups head -c 1 local/.weir";
-    await sh(`${script}/stats`);
-    await assert.rejects(sh(`${script}/accesslog`), /Permission denied/);
+  it("shows an ordinary user only their own calls, and no path that is hidden from them", async () => {
+    await sh(`cd local; mkdir -m 700 private; mkdir -m 777 shared
+      echo text > private/secret; ln private/secret shared/link; echo text > shared/mine`);
+    // The user gets both files as descriptors, so the mount has to find their paths.
+    const script = `
+      exec 3< local/shared/link 4< local/shared/mine 5< local/.weir/accesslog
+      ${asUser} sh -ec 'exec 6< local/.weir/accesslog; touch local/shared/go
+        until [ -e done ]; do sleep 0.1; done
+        sync /dev/fd/3 /dev/fd/4; timeout 60 sed -e 0,/fsync/b -e /fsync/q <&6' &
+      until [ -e local/shared/go ]; do sleep 0.1; done
+      cat local/private/secret > /dev/null; ls -l local/private > /dev/null; touch done; wait $!`;
+    const { stdout } = await sh(script);
+    const lines = stdout
+      .trim()
+      .split("\n")
+      .map((line) => JSON.parse(line) as AccessLine);
+    assert.deepEqual([...new Set(lines.map(({ uid }) => uid))], [4242]);
+    assert.doesNotMatch(stdout, /private|secret/);
+    const synced = lines.filter(({ operation }) => operation === "fsync");
+    assert.deepEqual(synced.map(({ path }) => path).sort(), ["/shared/mine", undefined]);
+  });
+
+  it("shows the wait for another program's lock as such", async () => {
+    const script = `cd local; exec 3> file; flock 3; flock file true 3>&- & sleep 1; exec 3>&-; wait
+      mkdir end`;
+    const { operations } = await profile("local", "mkdir", () => sh(script));
+    const { lockMs, mountMs } = rowOf(operations, "setlk");
+    assert.ok(lockMs > mountMs, JSON.stringify(operations));
+  });
+
+  it("blames the workers for their restart, and not the bucket, if all data is cached", async () => {
+    await weir(cluster.configPath, "fs", "load", "/s3/remote/warm/file");
+    await weir(cluster.configPath, "policy", "set", "/s3/remote/warm", "--sync-interval", "always");
+    const file = await open(join(home, "remote/warm/file"));
+    const before = tap.requests.length;
+    const { operations } = await profile("remote", "release", async () => {
+      await restartWorkers(() => Promise.all([file.read(), sh("test ! -e remote/warm/other")]));
+      await file.close();
+    });
+    const text = JSON.stringify(operations);
+    const gets = tap.requests.slice(before).filter(({ method }) => method === "GET");
+    assert.equal(gets.filter(({ path }) => path.endsWith("/warm/file")).length, 0);
+    const largestPart = (name: string) => {
+      const row = rowOf(operations, name);
+      const parts = ["mountMs", "masterMs", "workerMs", "ufsMs"] as const;
+      return parts.toSorted((a, b) => row[b] - row[a])[0];
+    };
+    assert.deepEqual(["lookup", "read"].map(largestPart), ["workerMs", "workerMs"], text);
+    assert.equal(rowOf(operations, "read").ufsMs, 0, text);
+  });
+
+  it("blames the workers for a write-through that waits for them, and otherwise the bucket", async () => {
+    await sh("mkdir remote/through");
+    await weir(
+      cluster.configPath,
+      "policy",
+      "set",
+      "/s3/remote/through",
+      "--write-type",
+      "CACHE_THROUGH",
+    );
+    const flushOf = async (name: string, onUpload: () => Promise<unknown>) => {
+      let isFirst = true;
+      tap.beforeCall = async ({ method, path }) => {
+        if (method !== "PUT" || !path.endsWith(name) || !isFirst) return true;
+        isFirst = false;
+        await onUpload();
+        return true;
+      };
+      const write = () => sh(`echo text > remote/through/${name}; mkdir remote/${name}`);
+      return rowOf((await profile("remote", "mkdir", write)).paths, `/through/${name}`);
+    };
+    const slow = await flushOf("slow", () => sleep(2000));
+    assert.ok(slow.ufsMs > slow.workerMs, JSON.stringify(slow));
+    let restarted: Promise<unknown> | undefined;
+    const broken = await flushOf("broken", () => (restarted = restartWorkers()));
+    await restarted;
+    assert.ok(broken.workerMs > broken.ufsMs, JSON.stringify(broken));
   });
 
   it("refuses a directory that is not a mount", async () => {

@@ -46,7 +46,7 @@ class Served {
       raft: { readIndex: () => Promise.resolve(0) },
       machine: { appliedIndex: 0, waitApplied: () => Promise.resolve() },
       locations: { blockFilesOf: () => [] },
-      leading: () => ({ layouts, observer: {} }),
+      leading: () => ({ layouts, observer: {}, dispatcher: { stalls: { totalMs: 0 } } }),
       leader: () =>
         Promise.resolve({
           layouts,

@@ -150,6 +150,7 @@ export class Master {
     const { metastore, leadership, proposer, feed, host: clock } = this;
     const layouts = { layoutOf: () => Promise.resolve(undefined) };
     const withoutUfs = {
+      dispatcher: { stalls: { totalMs: 0 } },
       layouts,
       observer: {
         freshness: new Freshness(() => leadership.clusterTimeMs()),

@@ -9,7 +9,7 @@ import type { BlockRead } from "../../../src/blocks/types.ts";
 import { checksummedBytes } from "../../../src/lib/codec/crc32.ts";
 import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { setMemoryLimit } from "../../../src/lib/memory/limit.ts";
-import { takeUfsWaitMs } from "../../../src/lib/waits.ts";
+import { takeServerWaitMs } from "../../../src/lib/waits.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { poolOf } from "../../support/block-connection.ts";
@@ -116,11 +116,25 @@ for (const maxThreads of [0, 1]) {
       assert.equal(bucket.takeCounts().maxInFlight, 64);
     });
 
+    it("tells a remote reader of the wait for a UFS that fails", async () => {
+      const request = await requestOf();
+      const stale = { ...request, ufs: { ...request.ufs!, fingerprint: "other" } };
+      bucket.gate = () => new Promise((resolve) => setTimeout(resolve, 20));
+      for (const cache of [true, false]) {
+        let ufsMs = 0;
+        const control = { signal: never, onUfsWait: (ms: number) => void (ufsMs += ms) };
+        const client = createBlockClient(pool, { clusterName, logger });
+        await assert.rejects(collect(client.read(worker.id, { ...stale, cache }, control)));
+        assert.ok(ufsMs > 0);
+      }
+      bucket.gate = undefined;
+    });
+
     it("counts only the wait for the UFS as such", async () => {
       const waitOf = async (others: () => AsyncIterable<Uint8Array>) => {
         const [request, { signal }] = [await requestOf(), new AbortController()];
         await worker.loader.cacheRange(request, request.ufs!, { reason: "read", signal, others });
-        return takeUfsWaitMs(signal);
+        return takeServerWaitMs(signal, "ufs");
       };
       const pause = () => new Promise((resolve) => setTimeout(resolve, 20));
       bucket.gate = pause;

@@ -32,7 +32,7 @@ const maxDelayMs = 2 ** 31 - 1;
 export function registerProfile(fuse: Command, context: CliContext): void {
   commandsBelow(fuse)(
     "profile [dir]",
-    "Show where a mount's time goes, by operation, process and path",
+    "Show where your calls on a mount wait, by operation, process and path; as root, everybody's",
     [
       "profile /mnt/weir",
       "profile /mnt/weir --depth 2",
@@ -54,7 +54,7 @@ export function registerProfile(fuse: Command, context: CliContext): void {
     });
 }
 
-/** @throws WeirError `NotFound`, `PermissionDenied` or `NotSupported` */
+/** @throws WeirError `NotFound`, `PermissionDenied`, `Busy` or `NotSupported` */
 async function openLog(directory: string): Promise<FileHandle> {
   const operation = `Cannot profile the mount at "${directory}"`;
   const mount = mountAt(directory);
@@ -67,8 +67,10 @@ async function openLog(directory: string): Promise<FileHandle> {
   const log = await open(join(directory, ".weir/accesslog")).catch((cause: unknown) => {
     const { code } = cause as NodeJS.ErrnoException;
     if (code === "ENOENT" || code === "ENOTDIR") return undefined;
+    if (code === "EBUSY")
+      throw new WeirError("Busy", `${operation}: you run too many profiles of it`, { cause });
     if (code !== "EACCES") throw cause;
-    const reason = "a profile shows the paths of all users. Hint: use sudo";
+    const reason = "it is closed to you, or cannot tell its users apart. Hint: use sudo";
     throw new WeirError("PermissionDenied", `${operation}: ${reason}`, { cause });
   });
   if (log !== undefined && (await log.stat()).ino === accessLogInode) return log;

@@ -21,6 +21,9 @@ import { GivenHandles } from "./given-handles.ts";
 import type { ResponderMemory } from "./responder.ts";
 import { Tables } from "./tables.ts";
 
+/** If more users than this profile their processes, the fast path pauses for everybody. */
+const maxTracedUsers = 15;
+
 export interface FastPathOptions {
   /** The mounted directory. */
   readonly root: InodeId;
@@ -36,22 +39,23 @@ export class FastPath implements FastPathHooks {
   readonly #mount: ServedMount;
   readonly #options: FastPathOptions;
   readonly #tables: Tables;
-  readonly #limit = new Float64Array(new SharedArrayBuffer(8));
+  readonly #limit = new Float64Array(new SharedArrayBuffer(8 * (1 + maxTracedUsers))).fill(-1, 1);
+  #isPaused = false;
 
   constructor(mount: ServedMount, options: FastPathOptions) {
     this.#mount = mount;
     this.#options = options;
     this.handles = new GivenHandles(mount);
     this.#tables = new Tables(options.root, () => this.#publish());
-    // A line of the access log needs more than an `Answer` has, so the service then gets all requests.
-    mount.activity.onTracing = () => this.allowUpTo(0);
+    mount.activity.onTracing = () => this.#leaveTraced();
+    this.#leaveTraced();
     // The service must see the lookup and the open of a retry.
     mount.openRetries.onRefused = (thread) => this.#revoke(thread);
   }
 
   /** Lets requests with lower ids than `limit` be answered. */
   allowUpTo(limit: number): void {
-    this.#limit[0] = this.#mount.activity.isTracing ? 0 : limit;
+    this.#limit[0] = this.#isPaused ? 0 : limit;
   }
 
   isOpen(file: InodeId): boolean {
@@ -70,6 +74,15 @@ export class FastPath implements FastPathHooks {
     const grantedMs = files.sources.grants.grantedMs(snapshot);
     table.setCurrentUntil(snapshot.first === snapshot.access.current ? nowMs + grantedMs : 0);
     table.permit(header, nowMs + Math.min(grantedMs, callers.knownMs(header)));
+  }
+
+  /** A line of the access log needs more than an `Answer` has, so the service gets those requests. */
+  #leaveTraced(): void {
+    const { traced } = this.#mount.activity;
+    const uids = traced.filter((each) => each !== "all");
+    this.#isPaused = uids.length < traced.length || uids.length > maxTracedUsers;
+    this.allowUpTo(0);
+    this.#limit.fill(-1, 1).set(uids.slice(0, maxTracedUsers), 1);
   }
 
   /** Sends a thread's next requests to the service. */

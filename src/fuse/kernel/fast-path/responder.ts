@@ -40,7 +40,10 @@ const otherAccess = constants.O_WRONLY | constants.O_RDWR | constants.O_TRUNC | 
 export interface ResponderMemory {
   readonly tables: readonly FileTableMemory[];
   readonly packs: PacksMemory;
-  /** Its one cell has the first request id that is not to be answered. */
+  /**
+   * The first cell has the first request id that is not to be answered. The others have the uids whose
+   * requests are left to the access log, or -1.
+   */
   readonly limit: Float64Array;
   /** Undefined if each caller is shown its own attributes. */
   readonly lifetimes: Pick<Lifetimes, "nameMs" | "attributesMs" | "clusterTag"> | undefined;
@@ -78,6 +81,7 @@ export class Responder {
     const header = this.#memory.hidesCallers ? { ...sent, uid: 0, gid: 0 } : sent;
     const { node, unique, generation } = header;
     if (Math.abs(unique) >= this.#memory.limit[0]!) return false;
+    if (this.#memory.limit.includes(header.uid, 1)) return false;
     const directory = node === rootInodeId ? this.#memory.mounted : node;
     if (!isDataSetId(directory) && this.#tables.every(({ memory }) => memory.root !== directory))
       return false;

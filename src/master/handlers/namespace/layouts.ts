@@ -1,6 +1,5 @@
 /** The RPC handler for layouts, which waits while a lost file is recomputed. */
 import { sleepOn } from "../../../lib/clock.ts";
-import { waitForUfs } from "../../../lib/waits.ts";
 import { toWeirError, WeirError } from "../../../lib/errors.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import { quoted } from "../../../lib/truncate-text.ts";
@@ -14,6 +13,7 @@ import {
   type MasterParts,
   type MasterServer,
   readBarrier,
+  waitForUfs,
 } from "../context.ts";
 import { requireOpenable, requireReadable } from "../../auth/read-permissions.ts";
 import { visibleLayout, withReadTokens } from "../access/block-tokens.ts";
@@ -134,7 +134,7 @@ async function syncChangedFile(
   if (link === undefined) return;
   const { observer } = await parts.leader(signal);
   try {
-    await waitForUfs(signal, observer.syncName(link.parent, link.name, signal));
+    await waitForUfs(parts, signal, observer.syncName(link.parent, link.name, signal));
   } catch (thrown) {
     if (signal.aborted) throw thrown;
     const { message } = toWeirError(thrown, "Cannot query the UFS");

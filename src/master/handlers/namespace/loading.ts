@@ -1,5 +1,4 @@
 /** Loads from the UFS the metadata that a namespace read depends on. */
-import { waitForUfs } from "../../../lib/waits.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
 import type { CallContext } from "../../../rpc/tcp/calls.ts";
@@ -8,7 +7,7 @@ import type { PathToLoad } from "../../ufs-sync/paths/load.ts";
 import { findLoading, pendingIn } from "../../ufs-sync/resolve.ts";
 import type { PathOptions } from "../../state/namespace/path-walk.ts";
 import { hasPendingAttributes } from "../../state/writeback/pending-attributes.ts";
-import { existingInode, freshSinceOf, type MasterParts, noInode } from "../context.ts";
+import { existingInode, freshSinceOf, type MasterParts, noInode, waitForUfs } from "../context.ts";
 import { nameOfCleanFile } from "../../ufs-sync/write-checks.ts";
 
 export function isForWriting(access = 0): boolean {
@@ -26,7 +25,7 @@ export async function revalidateOpened(
 ): Promise<void> {
   if (nameOfCleanFile(parts.metastore, inode) === undefined) return;
   const { observer } = await parts.leader(signal);
-  if (!(await waitForUfs(signal, observer.writeChecks.checkOpened(inode, signal))))
+  if (!(await waitForUfs(parts, signal, observer.writeChecks.checkOpened(inode, signal))))
     throw noInode(inode);
 }
 
@@ -40,7 +39,7 @@ export function whenLoaded<T>(
 ): T | Promise<T> {
   const found = find();
   if (isLoaded(found)) return respond(found);
-  return waitForUfs(call.signal, known(parts, find, call.signal, whole)).then(respond);
+  return waitForUfs(parts, call.signal, known(parts, find, call.signal, whole)).then(respond);
 }
 
 export function known(
@@ -71,5 +70,9 @@ export async function loadAttributes(
   signal: AbortSignal,
 ): Promise<void> {
   if (!inodes.some((inode) => hasPendingAttributes(parts.metastore, inode))) return;
-  await waitForUfs(signal, (await parts.leader(signal)).observer.loadAttributes(inodes, signal));
+  await waitForUfs(
+    parts,
+    signal,
+    (await parts.leader(signal)).observer.loadAttributes(inodes, signal),
+  );
 }

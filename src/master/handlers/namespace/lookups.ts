@@ -1,5 +1,4 @@
 /** RPC handlers for namespace reads. Those for layouts and for space have files of their own. */
-import { waitForUfs } from "../../../lib/waits.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { InodeId, Position } from "../../../lib/ids.ts";
 import { quoted } from "../../../lib/truncate-text.ts";
@@ -53,6 +52,7 @@ import {
   noInode,
   readBarrier,
   withReadBarrier,
+  waitForUfs,
 } from "../context.ts";
 import {
   requireOpenable,
@@ -299,6 +299,7 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
       const upTo =
         inodeOf(metastore, directory)?.loaded === false
           ? await waitForUfs(
+              parts,
               signal,
               (await parts.leader(signal)).observer.loadPast(directory, after, signal),
             )

@@ -14,6 +14,7 @@ import {
   unsigned,
   word,
 } from "../../../lib/codec/schema.ts";
+import { fieldSince } from "../../../lib/codec/additions.ts";
 import { stagingProgress } from "../durability.ts";
 import { inodeId as inode } from "../ids.ts";
 import { method } from "../../tcp/method.ts";
@@ -235,6 +236,8 @@ export const storageMethods = {
       policyWriteType: appended(writeType),
       /** The `ErrorCode` of `error`, if it is a refusal by the UFS. */
       refusal: appended(text),
+      /** The upload is held up by a worker that is down, and not by the UFS. */
+      lacksWorker: fieldSince(18, boolean),
     }),
   ),
   /** Lists write-back operations by mount and id, starting after `after`. */

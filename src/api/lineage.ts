@@ -76,7 +76,7 @@ export function attemptsOf({ attempts, state }: LineageInfo): JobAttempts {
       const outcome = attempt.error === undefined ? "done" : "failed";
       return {
         id: attempt.epoch,
-        ...pick(attempt, "worker", "durationMs", "exitCode"),
+        ...pick(attempt, "worker", "durationMs", "io", "exitCode"),
         state: isRunning ? "running" : outcome,
         startedMs: attempt.startedWallMs,
         error: attempt.error && plainText(toApiMessage(attempt.error)),

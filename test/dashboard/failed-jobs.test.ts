@@ -113,14 +113,16 @@ describe("The dashboard's view of failed, waiting and earlier runs [needs: brows
     assert.equal(await ui.page.locator(".job-box").count(), 2);
   });
 
-  it("shows the log of an earlier run", async () => {
+  it("shows the log and the time in I/O of an earlier run", async () => {
     const ids: LineageId[] = [];
     for (const word of ["first", "second"])
       ids.push((await ui.client.jobs.run(job("tune", `echo ${word} try >&2; echo ${word}`))).id);
     await ui.tab.visit(`/lineage?job=${ids[1]}`);
     await ui.see(".inspector [role=log]", "second try");
+    await ui.see(`[aria-label=Runs] tr:has(strong:text-is("#${ids[0]}"))`, /I\/O \d/);
     await ui.press("Log", `[aria-label=Runs] tr:has(strong:text-is("#${ids[0]}"))`);
     await ui.see("dialog [role=log]", "first try");
+    await ui.see("dialog", /I\/O: .* for inputs before the start, 0 s in reads while running/);
     assert.deepEqual(await inspect(ui.page, "lineage-earlier-log"), []);
     await ui.press("Close");
   });

@@ -7,6 +7,7 @@ import type {
   LineageRuns,
   RunDiff,
 } from "../../../src/api/schemas/history.ts";
+import { ioPartsText, totalIoText } from "../../../src/lib/job-io-text.ts";
 import { Action, Dialog } from "../../components/actions.tsx";
 import { Group } from "../../components/inspector.tsx";
 import { Card } from "../../components/layout.tsx";
@@ -189,7 +190,7 @@ function formatMetric(value: Value): string {
 }
 
 function RunLabel({ run }: { run: LineageRun }) {
-  const { id, tags, finishedAtMs, durationMs, keptFor } = run;
+  const { id, tags, finishedAtMs, durationMs, io, keptFor } = run;
   return (
     <>
       <div class="row">
@@ -201,6 +202,11 @@ function RunLabel({ run }: { run: LineageRun }) {
           <span class="tag muted">for {printable(tag)}</span>
         ))}
         <span class="muted small">{formatDuration(durationMs)}</span>
+        {io !== undefined && (
+          <span class="muted small" title={ioPartsText(io)}>
+            I/O {totalIoText(io)}
+          </span>
+        )}
       </div>
       <div class="muted small">{formatTime(finishedAtMs)}</div>
     </>

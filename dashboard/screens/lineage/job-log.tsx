@@ -4,6 +4,7 @@ import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import type { FailedRunInfo } from "../../../src/api/schemas/failed-runs.ts";
 import type { JobLogEntry, JobLogPage } from "../../../src/api/schemas/job-logs.ts";
 import type { JobAttempts } from "../../../src/api/schemas/lineage.ts";
+import { ioPartsText } from "../../../src/lib/job-io-text.ts";
 import { Group } from "../../components/inspector.tsx";
 import { Badge, Loaded } from "../../components/status.tsx";
 import { api } from "../../lib/api.ts";
@@ -51,6 +52,7 @@ export function Attempts(props: { job: number; name: string | undefined; empty?:
                   {Boolean(end.exitCode) && ` · exit ${end.exitCode}`}
                 </span>
               </div>
+              {end.io !== undefined && <p class="muted small">I/O: {ioPartsText(end.io)}</p>}
               {error !== undefined && <p class="small">{error}</p>}
               {id === open.id ? (
                 <>

@@ -2,6 +2,7 @@
 import * as z from "zod";
 import { apiPath, queryFlag } from "./common.ts";
 import { count, epochMs, shownPath, textMap } from "./fields.ts";
+import { jobIo } from "./job-io.ts";
 import { jobReference } from "./lineage.ts";
 
 const runReference = z
@@ -28,6 +29,7 @@ export const lineageRun = z.object({
   name: z.string().optional().describe("The job's name"),
   finishedAtMs: epochMs,
   durationMs: count,
+  io: jobIo.optional(),
   argv: z.array(z.string()),
   params: textMap.describe(
     "The parameters of the run and its upstream runs. A list of runs adds `command` and `env.NAME` where those differ, with the variables' values hidden. Where needed, a name begins with its upstream job and a colon.",

@@ -3,6 +3,7 @@ import * as z from "zod";
 import { maxJobGpus, maxJobTimeoutMs, maxWatchLength } from "../../lib/job-limits.ts";
 import { queryFlag, apiPath } from "./common.ts";
 import { count, epochMs, nextCursor, pageLimit, shownPath, textMap, totalBytes } from "./fields.ts";
+import { jobIo } from "./job-io.ts";
 
 export const jobReference = z.string().min(1).max(255).describe("The id or name of a job");
 export const jobParams = z.object({ id: jobReference });
@@ -182,6 +183,7 @@ const attempt = z.object({
   state: z.enum(["running", "done", "failed"]),
   startedMs: epochMs.optional(),
   durationMs: count.optional(),
+  io: jobIo.optional(),
   exitCode: z.int().optional(),
   error: z.string().optional().describe("The reason for a failure"),
 });

@@ -86,14 +86,16 @@ export function startLineage(
     runJob: async ({ worker, ...assignment }, cancel) => {
       watches.started(assignment.lineage);
       const saving = savingOrderOf(context, assignment.lineage);
-      const listsModules = clusterOf(reader)!.version >= 18 || undefined;
+      const isFormat18 = clusterOf(reader)!.version >= 18 || undefined;
       const result = await dispatcher.run(
-        { kind: "runJob", ...assignment, saving, listsModules },
+        { kind: "runJob", ...assignment, saving, listsModules: isFormat18, reportsIo: isFormat18 },
         { only: worker, urgent: false, cancel },
         leaderTerm.signal,
       );
       jobLogs.attemptEnded(assignment);
-      return result;
+      if (result.kind !== "jobDone" || result.io === undefined) return result;
+      const inputMs = inputs.takeHashingMs(assignment.lineage) + result.io.inputMs;
+      return { ...result, io: { ...result.io, inputMs } };
     },
     hasSameModules: async (run) => (await runtimes.ofModules(run)) === undefined,
     quoteLog: (record) => jobLogs.quote(record),

@@ -5,6 +5,7 @@ import { type ErrorCode, knownCode } from "../../lib/errors.ts";
 import type { LineageId } from "../../lib/ids.ts";
 import { beforeJobOutput } from "../../lib/job-output.ts";
 import { shellWord } from "../../lib/shell-word.ts";
+import type { JobIo } from "../../rpc/protocol/lineage/job-io.ts";
 import type { JobRuntime } from "../../rpc/protocol/lineage/job-runtime.ts";
 import type { TaskResult } from "../../rpc/protocol/worker/task-results.ts";
 import type { Lineage } from "../state/core/records/lineage.ts";
@@ -38,6 +39,7 @@ export interface Fault {
    * The job's run time as reported by the worker. If absent, the leader uses its own measurement.
    */
   readonly durationMs?: number;
+  readonly io?: JobIo | undefined;
 }
 
 /** The exit statuses of a program that was ended by SIGHUP, SIGKILL or SIGTERM. */
@@ -60,6 +62,7 @@ export interface AttemptOutput {
   readonly outputs: JobOutputs;
   readonly unrecordedCode?: readonly string[] | undefined;
   readonly durationMs: number;
+  readonly io?: JobIo | undefined;
   readonly metrics: string | undefined;
   readonly runtime?: JobRuntime | undefined;
 }
@@ -89,10 +92,10 @@ export function evaluateAttempt(
     const error = `The worker returned an unexpected "${result.kind}" result`;
     return { ok: false, fault: { code: "Internal", error, blameless: false } };
   }
-  const { exitCode, durationMs, outputs } = result;
+  const { exitCode, durationMs, io, outputs } = result;
   const refuse = (error: string) => ({
     ok: false as const,
-    fault: { code: "JobFailed" as const, error, exitCode, blameless: false, durationMs },
+    fault: { code: "JobFailed" as const, error, exitCode, blameless: false, durationMs, io },
   });
   if (exitCode !== 0) return refuse(`The job exited with status ${exitCode}`);
   for (const [index, expected] of record.outputs.entries()) {
@@ -116,7 +119,7 @@ export function evaluateAttempt(
     }
   }
   const { unrecordedCode, metrics, runtime } = result;
-  return { ok: true, outputs: outputs ?? [], unrecordedCode, metrics, runtime, durationMs };
+  return { ok: true, outputs: outputs ?? [], unrecordedCode, metrics, runtime, durationMs, io };
 }
 
 /** Decodes a byte-string path as UTF-8 and quotes it for display. */

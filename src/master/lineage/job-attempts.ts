@@ -226,7 +226,7 @@ export class JobAttempts {
   /** Publishes the job's outputs. */
   async #commit(
     { id: lineage, record, epoch, worker }: Started,
-    { outputs, durationMs, metrics, unrecordedCode, runtime }: AttemptOutput,
+    { outputs, durationMs, io, metrics, unrecordedCode, runtime }: AttemptOutput,
   ): Promise<"committed" | "failed" | Fault> {
     const { logger, reader, writeReplicasFor, pause } = this.#options;
     const writeReplicas = writeReplicasFor(lineage, durationMs);
@@ -239,6 +239,7 @@ export class JobAttempts {
         ...attempt,
         unrecordedCode,
         runtime,
+        io,
       });
       if (committed.ok) {
         logger.info({ lineage, epoch, worker, durationMs }, "attempt committed");
@@ -252,7 +253,7 @@ export class JobAttempts {
       // Do not retry after `AlreadyExists`: another file is in the way of the output, and every
       // attempt would fail until the user moves that file.
       const isFinal = code === "AlreadyExists" || code === "NotEmpty";
-      if (!mayWait) return { code, error, exitCode: 0, blameless: false, isFinal, durationMs };
+      if (!mayWait) return { code, error, exitCode: 0, blameless: false, isFinal, durationMs, io };
       await pause(retry.nextPauseMs());
       if (workerOf(reader, worker)?.state !== "live") {
         const reason = `worker ${worker} was lost before its outputs were published`;
@@ -266,8 +267,8 @@ export class JobAttempts {
     const max = record.job.attempts ?? (isOwnFailure(fault, record) ? 1 : jobAttempts);
     const final = fault.isFinal === true || (!fault.blameless && record.failures + 1 >= max);
     logger.warn({ lineage: id, epoch, worker, ...fault, final }, "attempt failed");
-    const { durationMs = tookMs, error, exitCode, blameless } = fault;
-    const details = { error, exitCode, blameless, durationMs, final };
+    const { durationMs = tookMs, error, exitCode, blameless, io } = fault;
+    const details = { error, exitCode, blameless, durationMs, final, io };
     const lostInput = lostInputCodes.includes(fault.code) ? { lostInput: true } : {};
     await propose({ kind: "failAttempt", lineage: id, epoch, ...details, ...lostInput });
   }

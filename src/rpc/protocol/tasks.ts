@@ -193,6 +193,8 @@ export const task = union({
     formerImage: appended(text),
     /** Whether the result and the checkpoints may have `modules`. */
     listsModules: fieldSince(18, boolean),
+    /** Whether the result may have `io`. */
+    reportsIo: fieldSince(18, boolean),
   },
   /**
    * Reads a page of a job's log from the worker's memory, or else from the root mount's UFS.

@@ -87,6 +87,8 @@ export async function runJob(
       signal: AbortSignal.any([signal, reads.signal]),
       log: options.log,
     };
+    const stagingMs = performance.now();
+    let startedMs = stagingMs;
     const { copyable, tree, ...staged } = await stageInputs(task.inputs, unstaged, {
       ...options,
       leader,
@@ -103,10 +105,12 @@ export async function runJob(
     await stageCode(attempt, code, inputTime);
     await allowInputAsProgram(attempt);
     const hasChecksums = task.outputs.every(({ hash }) => hash !== undefined);
-    const run = (saving: JobAttempt) =>
-      job.mount === undefined
+    const run = (saving: JobAttempt) => {
+      startedMs = performance.now();
+      return job.mount === undefined
         ? options.runner.run(saving)
         : runInTree(saving, { ...options, owner, hasChecksums });
+    };
     const imports = new AttemptModules(attempt, task.listsModules ? options.runner : undefined);
     if (task.listsModules && hidesImports(job, code)) imports.markIncomplete();
     const parts = { task, attempt, space, imports, reads: reads.signal };
@@ -116,18 +120,26 @@ export async function runJob(
     const { taskId, lineage, epoch } = task;
     const { exitCode, durationMs } = ran;
     const answer = { kind: "jobDone", taskId, lineage, epoch, exitCode, durationMs } as const;
+    const ioWith = (outputMs: number) => {
+      if (task.reportsIo !== true) return undefined;
+      // The kernel may have read ahead for a program that had ended.
+      const readMs = Math.min(durationMs, Math.round(staged.inputMounts?.waited.totalMs ?? 0));
+      return { inputMs: Math.round(startedMs - stagingMs), readMs, outputMs: Math.round(outputMs) };
+    };
     if (exitCode !== 0) {
       await space.noteIfFull(options.log);
       noteReadOnly(copyable, exitCode, options.log);
-      return { ...answer, outputs: undefined };
+      return { ...answer, outputs: undefined, io: ioWith(0) };
     }
     const store = new OutputStore(options, epoch, signal);
     const collection = { ...attempt, store, leader, durationMs, outerTarget: links.targetOf };
     const { modules, unrecordedCode } = await imports.summary();
+    const storingMs = performance.now();
     const outputs = await collectOutputs(task.outputs, collection);
+    const io = ioWith(performance.now() - storingMs);
     const metrics = await readMetrics(task, attempt);
     const software = modules && { image: runtime?.image, packages: runtime?.packages, modules };
-    return { ...answer, unrecordedCode, outputs, metrics, runtime: software ?? runtime };
+    return { ...answer, unrecordedCode, outputs, metrics, runtime: software ?? runtime, io };
   } finally {
     ended.abort(new WeirError("Cancelled", "The job has ended"));
     await options.sweeper.remove(root, performance.now() - beganMs);

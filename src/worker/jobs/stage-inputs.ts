@@ -49,7 +49,13 @@ export async function stageInputs(
   declared: RunJobTask["inputs"],
   attempt: JobAttempt,
   staging: Staging,
-): Promise<Pick<JobAttempt, "inputs" | "inputMounts"> & { copyable: string[]; tree: InputTree }> {
+): Promise<
+  Pick<JobAttempt, "inputs"> & {
+    inputMounts: MountedInputs | undefined;
+    copyable: string[];
+    tree: InputTree;
+  }
+> {
   const [directory, tree] = [
     treeOf(attempt.root),
     new InputTree(new InputReader(staging, declared)),

@@ -15,6 +15,7 @@ import { parsePath } from "../../paths.ts";
 import { withProgress, printNotice } from "../../progress/progress.ts";
 import { printWarnings } from "./warnings.ts";
 import { printableLayout } from "../../../lib/printable.ts";
+import { totalIoText } from "../../../lib/job-io-text.ts";
 
 /** Limit on the columns for parameters, and on those for metrics. `--json` has them all. */
 const maxColumns = 6;
@@ -144,11 +145,12 @@ export function logTable(
   );
   const columns = keys.flatMap((each) => each.slice(0, maxColumns));
   const text = table(
-    ["RUN", "FINISHED", "DURATION", "OUTPUTS", "TAGS", ...columns.map(({ key }) => key)],
+    ["RUN", "FINISHED", "DURATION", "I/O", "OUTPUTS", "TAGS", ...columns.map(({ key }) => key)],
     runs.map((run) => [
       run.id,
       new Date(run.finishedAtMs).toISOString().replace(/\.\d+/, ""),
       durationText(run.durationMs),
+      run.io === undefined ? "-" : totalIoText(run.io),
       run.outputs,
       [...run.tags, ...run.keptFor.map((tag) => `(${tag})`)].join(",") || "-",
       ...columns.map(({ field, key }) => shortened(cellOf(run, field, key))),

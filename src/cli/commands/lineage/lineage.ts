@@ -31,6 +31,7 @@ import { jobsTask } from "./job-progress.ts";
 import { parseEpoch, registerJobLogs } from "./logs.ts";
 import { listFailedRuns, showFailedRun, withFailureHint } from "./failed-run.ts";
 import { quoteName } from "../../../lib/printable.ts";
+import { ioPartsText, totalIoText } from "../../../lib/job-io-text.ts";
 import { errorLines } from "../../format/error-text.ts";
 import { listJobs } from "./list.ts";
 import { toApiMessage } from "../../../api/paths.ts";
@@ -248,9 +249,9 @@ export function lineageSheet(
   ]);
   if (lineage.attempts.length === 0) return head;
   const attempts = table(
-    ["ATTEMPT", "EPOCH", "WORKER", "STARTED", "DURATION", "EXIT", "ERROR"],
+    ["ATTEMPT", "EPOCH", "WORKER", "STARTED", "DURATION", "I/O", "EXIT", "ERROR"],
     lineage.attempts.flatMap(
-      ({ epoch, worker, startedWallMs, durationMs, exitCode, error }, index) => {
+      ({ epoch, worker, startedWallMs, durationMs, io, exitCode, error }, index) => {
         const [first = "", ...more] = errorLines(toApiMessage(error ?? ""));
         const row = [
           index + 1,
@@ -258,6 +259,7 @@ export function lineageSheet(
           worker,
           startedWallMs === undefined ? "-" : new Date(startedWallMs).toISOString(),
           durationMs === undefined ? "-" : durationText(durationMs),
+          io === undefined ? "-" : totalIoText(io),
           exitCode === undefined ? "-" : String(exitCode),
         ];
         return [[...row, first], ...more.map((line) => [...row.map(() => ""), line])];
@@ -288,6 +290,7 @@ function runRows({ finishedAtMs, durationMs, tags, keptFor, upstream, ...run }: 
     ...rows("ran", [
       `for ${durationText(durationMs)}, until ${new Date(finishedAtMs).toISOString()}`,
     ]),
+    ...rows("I/O", run.io === undefined ? [] : [ioPartsText(run.io)]),
     ...rows("tag", tags),
     ...rows("kept for tag", keptFor),
     ...rows(

@@ -1,5 +1,6 @@
 /** Describes runs as `weir lineage log`, the SDK and the REST API show them. */
 import { holderOf, type Metrics, type RunInfo } from "../../../rpc/protocol/lineage/history.ts";
+import type { JobIo } from "../../../rpc/protocol/lineage/job-io.ts";
 import { metricsOf } from "./diff.ts";
 import { parametersOf } from "./parameters.ts";
 import { labelOf, type TracedRun } from "./upstream.ts";
@@ -11,6 +12,8 @@ export interface RunSummary {
   /** Milliseconds since 1970. */
   finishedAtMs: number;
   durationMs: number;
+  /** Its time in I/O. Runs of earlier releases have none. */
+  io?: JobIo | undefined;
   argv: string[];
   /** Those of the run and of its upstream runs. */
   params: Record<string, string>;
@@ -36,6 +39,7 @@ export function summariesOf(
     name,
     finishedAtMs: run.finishedAtMs,
     durationMs: run.durationMs,
+    io: run.io,
     argv: [...argv],
     params: parameters[i]!,
     metrics: metricsOf(run),

@@ -14,6 +14,7 @@ import { hasCode, undefinedOn } from "../../../lib/errors.ts";
 import type { InodeId, LineageId } from "../../../lib/ids.ts";
 import { policies, type RetryPolicy } from "../../../lib/retry/policies.ts";
 import { Retry } from "../../../lib/retry/retry.ts";
+import { lru } from "../../../lib/collections/lru.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import {
@@ -69,6 +70,7 @@ export interface Upstream {
 }
 
 export class InputExpander {
+  readonly #hashingMs = lru<LineageId, number>(10_000);
   readonly #options: InputExpanderOptions & Pick<NamespaceViewOptions, "rest">;
 
   constructor(options: InputExpanderOptions) {
@@ -99,7 +101,7 @@ export class InputExpander {
       const files = filesAmong(entries);
       try {
         await this.#persist(view, id, files);
-        await view.hash(files.map(({ inode }) => inode));
+        await this.#hashFor(id, view, files);
         await this.#record(view, id, entries);
       } catch (error) {
         const hasChanged = hasCode(error, "VersionConflict", "NotFound", "Stale", "Busy");
@@ -182,8 +184,23 @@ export class InputExpander {
     }
   }
 
+  /** Returns and resets the time for which a job has waited for the hashes of its inputs. */
+  takeHashingMs(id: LineageId): number {
+    const ms = this.#hashingMs.get(id) ?? 0;
+    this.#hashingMs.delete(id);
+    return Math.round(ms);
+  }
+
+  /** This is the first read of a new input, so a slow UFS delays it, and not the job's own read. */
+  async #hashFor(id: LineageId, view: NamespaceView, files: readonly { inode: InodeId }[]) {
+    const { clock } = this.#options;
+    const startMs = clock.monotonicMs();
+    await view.hash(files.map(({ inode }) => inode));
+    this.#hashingMs.set(id, (this.#hashingMs.get(id) ?? 0) + clock.monotonicMs() - startMs);
+  }
+
   async #hashFileInputs(view: NamespaceView, lineage: LineageId, record: Lineage): Promise<void> {
-    await view.hash(fileInputsOf(record).map(({ inode }) => inode));
+    await this.#hashFor(lineage, view, fileInputsOf(record));
     if (
       record.inputs.every(
         (each) => withLatestHash(view.reader, each, record.owner).hash === each.hash,

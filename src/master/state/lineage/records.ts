@@ -97,10 +97,10 @@ export function trimAttempts(context: Context, record: Lineage): Lineage["attemp
 /** Returns the lineage with its running attempt, if any, moved into the history. */
 export function ended(
   record: Lineage,
-  { durationMs, exitCode, error }: Partial<LineageAttempt>,
+  { durationMs, exitCode, error, io }: Partial<LineageAttempt>,
 ): Lineage {
   if (record.running === undefined) return record;
-  const attempt = { ...record.running, durationMs, exitCode, error };
+  const attempt = { ...record.running, durationMs, exitCode, error, ...(io && { io }) };
   const attempts = [...record.attempts, attempt];
   return { ...record, state: record.committed ? "done" : "recorded", running: undefined, attempts };
 }

@@ -11,6 +11,7 @@ import {
   unsigned,
   word,
 } from "../../../lib/codec/schema.ts";
+import { fieldSince } from "../../../lib/codec/additions.ts";
 import { inodeId as inode, lineageId, workerId, writeId } from "../ids.ts";
 import { extent } from "../types/layouts.ts";
 import { timestamp } from "../namespace.ts";
@@ -18,6 +19,7 @@ import { inputFile } from "../lineage/inputs.ts";
 import { returning } from "../command-result.ts";
 import { bucketVersion } from "../lineage/bucket-versions.ts";
 import { jobRuntime } from "../lineage/job-runtime.ts";
+import { jobIo } from "../lineage/job-io.ts";
 
 /**
  * An output file of a job attempt. Its extents refer to the block file whose write id is the
@@ -157,6 +159,7 @@ export const lineageCommands = {
     /** Keep the replaced outputs even if their run has no tag. */
     keeps: appended(boolean),
     runtime: appended(jobRuntime),
+    io: fieldSince(18, jobIo),
   },
   failAttempt: {
     lineage: lineageId,
@@ -173,6 +176,7 @@ export const lineageCommands = {
     final: optional(boolean),
     /** An input was gone. The attempt is kept like a failed one, although it is `blameless`. */
     lostInput: appended(boolean),
+    io: fieldSince(18, jobIo),
   },
   /** Allows a job that has used up its attempts to run again. */
   resetLineage: { lineage: lineageId },

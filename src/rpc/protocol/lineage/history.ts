@@ -12,7 +12,9 @@ import {
   unsigned,
   word,
 } from "../../../lib/codec/schema.ts";
+import { fieldSince } from "../../../lib/codec/additions.ts";
 import { lineageId } from "../ids.ts";
+import { jobIo } from "./job-io.ts";
 
 /** A job's history has at most this many runs without a tag, and as many with one. */
 export const maxRuns = 100;
@@ -37,6 +39,7 @@ const run = struct({
   tags: list(text),
   /** The cluster time at which the next run replaced this one. */
   replacedAtMs: optional(unsigned()),
+  io: fieldSince(18, jobIo),
 });
 
 /** Names a run in a way that outlasts its record, as long as a copy of it is in the history. */

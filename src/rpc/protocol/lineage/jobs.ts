@@ -13,6 +13,7 @@ import {
   unsigned,
   word,
 } from "../../../lib/codec/schema.ts";
+import { fieldSince } from "../../../lib/codec/additions.ts";
 import { lineageId, inodeId, workerId, writeId } from "../ids.ts";
 import { versionHistory } from "./history.ts";
 import { jobCode } from "./job-code.ts";
@@ -20,6 +21,7 @@ import { jobRuntime } from "./job-runtime.ts";
 import { inputVersionFields } from "./bucket-versions.ts";
 import { indexedInput } from "../data-sets.ts";
 import type { Actor } from "../namespace.ts";
+import { jobIo } from "./job-io.ts";
 
 /** A recorded command that produces files. */
 export const job = struct({
@@ -232,6 +234,8 @@ export const lineageAttempt = struct({
   logPath: appended(name),
   /** The start in milliseconds since 1970, for display. */
   startedWallMs: appended(unsigned()),
+  /** Absent unless its program has exited. */
+  io: fieldSince(18, jobIo),
 });
 export type LineageAttempt = Infer<typeof lineageAttempt>;
 

@@ -30,6 +30,7 @@ import { bucketVersion } from "../lineage/bucket-versions.ts";
 import { indexedFields, storedEntry } from "../data-sets.ts";
 import { batchOutcome } from "./ufs-actions.ts";
 import { byteRange } from "../tasks.ts";
+import { jobIo } from "../lineage/job-io.ts";
 
 const loadedObject = struct({
   /** The object's file attributes, if the UFS returned them along with its content. */
@@ -139,6 +140,7 @@ export const taskResult = union({
     /** The values in the job's metrics file, as JSON. */
     metrics: appended(text),
     runtime: appended(jobRuntime),
+    io: fieldSince(18, jobIo),
   },
   /** `Packages` as JSON, or nothing if there is no such environment. */
   packages: { taskId: unsigned(), packages: optional(text) },

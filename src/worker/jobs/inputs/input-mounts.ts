@@ -17,6 +17,7 @@ import {
 } from "../../../fuse/kernel/read-only.ts";
 import { toWeirError } from "../../../lib/errors.ts";
 import { quoted } from "../../../lib/truncate-text.ts";
+import { WaitedTime } from "../../../lib/waited-time.ts";
 import { hasExited } from "../../../lineage/job-process.ts";
 import type { InputMounts, OutputSink } from "../../../lineage/runner.ts";
 import { joinPath, textOf, validTextOf } from "../../../ufs/paths.ts";
@@ -116,6 +117,8 @@ export interface MountsOptions extends Pick<ReadOnlyOptions, "owner" | "time" | 
 }
 
 export class MountedInputs implements InputMounts {
+  /** The time in which calls on the mounts have waited. */
+  readonly waited = new WaitedTime();
   readonly #tree: ReadOnlyTree;
   readonly #parts: readonly Part[];
   readonly #options: MountsOptions;
@@ -128,11 +131,12 @@ export class MountedInputs implements InputMounts {
       if (this.#isAttached) options.onFailure(error);
       throw error;
     };
+    const serve = <T>(call: () => Promise<T>) => this.waited.measure(call).catch(report);
     this.#tree = {
-      status: (id) => tree.status(id).catch(report),
-      lookUp: (...call) => tree.lookUp(...call).catch(report),
-      list: (...call) => tree.list(...call).catch(report),
-      read: (...call) => tree.read(...call).catch(report),
+      status: (id) => serve(() => tree.status(id)),
+      lookUp: (...call) => serve(() => tree.lookUp(...call)),
+      list: (...call) => serve(() => tree.list(...call)),
+      read: (...call) => serve(() => tree.read(...call)),
     };
     this.#parts = parts;
     this.#options = options;

@@ -17,6 +17,7 @@ describe("a lineage", () => {
         worker: 1,
         startedWallMs: 1_700_000_000_000,
         durationMs: 5,
+        io: { inputMs: 20, readMs: 3, outputMs: 0 },
         exitCode: 1,
         error: "bad",
       },
@@ -26,7 +27,7 @@ describe("a lineage", () => {
 
   it("numbers its attempts and shows their start in wall-clock time", () => {
     const text = lineageSheet(lineage);
-    assert.match(text, /\n +1 +4711 +1 +2023-11-14T22:13:20\.000Z +5 ms +1 +bad\n/);
+    assert.match(text, /\n +1 +4711 +1 +2023-11-14T22:13:20\.000Z +5 ms +23 ms +1 +bad\n/);
     assert.match(text, /\n +2 +4800 +2 +2023-11-14T22:14:20\.000Z/);
     assert.equal(attemptsOf(lineage).attempts[0]?.startedMs, 1_700_000_000_000);
   });

@@ -2,7 +2,7 @@
 
 from weir.lineage.api import JobFunction, Lineage
 from weir.lineage.graph import Graph, Node
-from weir.lineage.history import Diff, Run, Runs, Upstream
+from weir.lineage.history import Diff, IoTime, Run, Runs, Upstream
 from weir.lineage.options import JobOptions
 from weir.lineage.results import Attempt, Failure, Job, JobStatus, Reason, Status, Step
 from weir.lineage.script import In, Out
@@ -13,6 +13,7 @@ __all__ = [
     "Failure",
     "Graph",
     "In",
+    "IoTime",
     "Job",
     "JobFunction",
     "JobOptions",

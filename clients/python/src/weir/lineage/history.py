@@ -26,6 +26,21 @@ class Upstream:
 
 
 @dataclass(frozen=True)
+class IoTime:
+    """A run's time in I/O.
+
+    Attributes:
+        inputs: Providing its inputs, before the program started.
+        reads: The part of the run's duration in which it waited for mounted inputs.
+        outputs: Storing its outputs, after the program ended.
+    """
+
+    inputs: timedelta
+    reads: timedelta
+    outputs: timedelta
+
+
+@dataclass(frozen=True)
 class Run:
     """A version of a job that computed a result.
 
@@ -36,6 +51,7 @@ class Run:
         copies: The later versions that copied its outputs instead of running.
         upstream: One run of each upstream job, in dependency order.
         kept_for: The tags of downstream runs that keep this run.
+        io: None for a run of an earlier release.
     """
 
     id: int
@@ -48,6 +64,7 @@ class Run:
     copies: tuple[int, ...]
     upstream: tuple[Upstream, ...]
     kept_for: tuple[str, ...]
+    io: IoTime | None = None
 
 
 class Runs(list[Run]):
@@ -125,6 +142,7 @@ def run_route(run: RunReference) -> str:
 
 
 def run_of(body: Any) -> Run:
+    io = body.get("io")
     return Run(
         body["id"],
         datetime.fromtimestamp(body["finishedAtMs"] / 1000).astimezone(),
@@ -139,6 +157,9 @@ def run_of(body: Any) -> Run:
             for each in body["upstream"]
         ),
         tuple(body["keptFor"]),
+        IoTime(*(timedelta(milliseconds=io[key]) for key in ("inputMs", "readMs", "outputMs")))
+        if io
+        else None,
     )
 
 

@@ -130,7 +130,7 @@ export function commitAttempt(context: Context, command: Commit): Failure | unde
   const { unrecordedCode } = command;
   const { runtime } = lineage.committed ? lineage : command;
   const ran = { ...lineage, unrecordedCode, runtime };
-  finish(context, id, ended(ran, { durationMs, exitCode: 0 }), results);
+  finish(context, id, ended(ran, { durationMs, exitCode: 0, io: command.io }), results);
   if (versionsOf(context.state, id, lineage)?.pending === id) {
     setVersions(context, id, { current: id, pending: undefined });
   }
@@ -200,7 +200,7 @@ function finish(
  */
 function keepDiverged(
   context: Context,
-  { lineage: id, epoch, durationMs }: Commit,
+  { lineage: id, epoch, durationMs, io }: Commit,
   lineage: Lineage,
   { results, differing }: { results: readonly LineageOutput[]; differing: readonly number[] },
 ): Failure {
@@ -209,7 +209,7 @@ function keepDiverged(
   const isKept = lineage.staged?.outputs.length === outputs.length;
   const rest = discard(context, id, lineage, isKept ? "diverged" : "staged");
   putLineage(context, id, {
-    ...ended(rest, { durationMs, exitCode: 0, error: detail }),
+    ...ended(rest, { durationMs, exitCode: 0, error: detail, io }),
     ...(isKept && { state: "failed", staged: undefined, diverged: { epoch, outputs } }),
     failures: lineage.failures + 1,
   });
@@ -295,6 +295,7 @@ export function failAttempt(context: Context, command: CommandOf<"failAttempt">)
     durationMs,
     exitCode,
     error,
+    io: command.io,
   });
   putLineage(context, command.lineage, {
     ...failed,

@@ -106,7 +106,7 @@ function requireRun(context: Context, id: LineageId): Lineage {
 /** Adds the current version to its job's history, and drops the oldest runs beyond `maxRuns`. */
 export function addRun(
   context: Context,
-  { lineage: id, durationMs, metrics }: CommandOf<"commitAttempt">,
+  { lineage: id, durationMs, io, metrics }: CommandOf<"commitAttempt">,
 ): void {
   const { state, wallTime, clusterTimeMs } = context;
   const record = lineageOf(state, id)!;
@@ -124,10 +124,15 @@ export function addRun(
   const source = record.history?.source && lineageOf(state, record.history.source);
   // A copy stands in for its original once that has been dropped, so it takes over the times.
   const original = (provenance.original && lineageOf(state, provenance.original)) ?? source;
-  const times = original?.history?.run ?? run;
+  const times = original?.history?.run ?? { ...run, io };
   patchHistory(context, id, {
     ...provenance,
-    run: { ...run, finishedAtMs: times.finishedAtMs, durationMs: times.durationMs },
+    run: {
+      ...run,
+      finishedAtMs: times.finishedAtMs,
+      durationMs: times.durationMs,
+      ...(times.io && { io: times.io }),
+    },
   });
   // These apply to a copy as much as to the run that made the outputs.
   if (source)

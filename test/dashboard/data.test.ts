@@ -81,6 +81,18 @@ describe("The dashboard's view of data sets, data jobs and rights [needs: browse
     );
     assert.equal(await offered(ui.tab, "path=/images"), "Load, Free, Pin");
     assert.equal(await offered(ui.tab, "path=/images/flat&name=a.png"), "Download, Load, Free");
+    await ui.client.policies.set("/home", {
+      cacheShare: { minBytes: undefined, maxBytes: 2 ** 20 },
+    });
+    assert.equal(
+      await offered(user, "path=/home&name=own"),
+      `${upload}, Download, Load, Free, Pin`,
+    );
+    await user.page.getByRole("button", { name: "Pin", exact: true }).click();
+    await user.page.getByRole("button", { name: "Unpin" }).click();
+    await user.page.getByRole("button", { name: "Pin", exact: true }).waitFor();
+    await ui.client.policies.set("/home", { pin: { medium: undefined } });
+    assert.equal(await offered(user, "path=/home"), `${upload}, Load, Free`);
     // Asking has changed nothing.
     assert.deepEqual(await ui.client.treeOps.all(), []);
     assert.equal((await ui.client.policies.get("/images")).own.pin, undefined);

@@ -9,6 +9,7 @@
  */
 import { pageBytes, stripeBytes } from "../../blocks/pages.ts";
 import { blockFileName, type UfsSource } from "../../blocks/types.ts";
+import { systemClock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import type { MountId } from "../../lib/ids.ts";
@@ -17,6 +18,7 @@ import type { MissReason } from "../storage/cache-uses.ts";
 import { Fetch } from "./fetch.ts";
 import { FetchQueue } from "./fetch-queue.ts";
 import { FetchTable } from "./fetch-table.ts";
+import { LoadGate } from "./load-gate.ts";
 import { readMemory } from "./memory.ts";
 import { type Block, type Miss, noSpace, type Others, type Range, stripeKey } from "./miss.ts";
 import type { Origins, OriginsOptions } from "./origins.ts";
@@ -36,6 +38,7 @@ const stalledAfterMs = 3000;
 export class Fetcher {
   readonly table = new FetchTable();
   readonly queue: FetchQueue;
+  readonly #gate = new LoadGate(readMemory("fetches"), systemClock);
   readonly #options: FetcherOptions;
   /** Refused misses of short-circuit readers, who then stream them. That is no second use. */
   readonly #refused = lru<string, true>(4096);
@@ -96,8 +99,13 @@ export class Fetcher {
     if (miss.reason === "load") for (const fetch of joined) fetch.reason = "load";
     const isBackground =
       miss.isBackground ?? (miss.reason === "load" && this.#options.isLimited(source.mountId));
-    if (!isBackground) for (const fetch of joined) this.promote(fetch, block, source);
+    // A reader may be waiting for a neighbor's offer, and a promotion says that one is.
+    const isLoad =
+      miss.reason === "load" && source.isPreload !== false && miss.isBackground !== false;
+    if (!isBackground && !isLoad) for (const fetch of joined) this.promote(fetch, block, source);
     if (missing.length === 0) return joined;
+    if (!isLoad) this.#gate.noteRead();
+    blockStore.space.shares.fetching(block.blockFile.inode, source);
     const isSecondCopy = miss.reason !== "load" && !origins.owns(block, range.from);
     const reason = isSecondCopy ? "secondCopy" : miss.reason;
     const isAdmitted = this.#admits(block, missing, reason, miss);
@@ -114,12 +122,13 @@ export class Fetcher {
       fetch.isForwarded = isForwarded;
       fetch.isHot = isHot;
       fetch.isBackground = isBackground;
-      onStart(this.#run(fetch, block, source, others));
+      onStart(this.#run(fetch, block, { source, others, isLoad }));
     }
     return [...joined, ...missing];
   }
 
   promote(fetch: Fetch, { blockFile }: Block, { mountId }: UfsSource): void {
+    this.#gate.release(fetch, mountId);
     if (fetch.isBackground) this.queue.promote(mountId, fetch.isForwarded, blockFile.inode);
     fetch.isBackground = false;
   }
@@ -163,11 +172,27 @@ export class Fetcher {
   }
 
   /** Queues a fetch, runs it and stores its pages. Never rejects. */
-  async #run(fetch: Fetch, block: Block, source: Source, others?: Others): Promise<void> {
+  #run(
+    fetch: Fetch,
+    block: Block,
+    { source, others, isLoad }: { source: Source; others: Others | undefined; isLoad: boolean },
+  ): Promise<void> {
+    const key = stripeKey(this.#options.blockStore, block, fetch.from);
+    this.table.add(key, fetch);
+    const work = () => this.#runQueued(fetch, block, { key, source, others });
+    if (!isLoad) return this.#gate.read(work);
+    // Under a rate limit, loads already get only the tokens that readers leave.
+    if (fetch.isBackground) return work();
+    return this.#gate.load(fetch, { mountId: source.mountId, length: fetch.to - fetch.from }, work);
+  }
+
+  async #runQueued(
+    fetch: Fetch,
+    block: Block,
+    { key, source, others }: { key: string; source: Source; others: Others | undefined },
+  ): Promise<void> {
     const { blockStore, logger } = this.#options;
     const { blockFile } = block;
-    const key = stripeKey(blockStore, block, fetch.from);
-    this.table.add(key, fetch);
     const length = fetch.to - fetch.from;
     const { isForwarded, isBackground } = fetch;
     const request = {
@@ -184,6 +209,7 @@ export class Fetcher {
           fetch.ufsTime.stop();
           fetch.state = "fetched";
           fetch.wake();
+          blockStore.space.shares.fetching(blockFile.inode, source);
           await this.#store(fetch, block);
         }
       } catch (thrown) {

@@ -51,6 +51,7 @@ async function upgrade(steps: Steps): Promise<void> {
   await steps.restartMountsAndWorkers("new");
   await steps.killLeader();
   await steps.expect("succeeds", "old", status, /ready to finalize/);
+  await steps.expect("fails", "new", "policy set / --cache-max 1TB", /version/);
   assert.equal(await steps.clusterVersion(), oldFormat, "the cluster version rose by itself");
 }
 
@@ -102,6 +103,9 @@ async function useNewFormat(steps: Steps): Promise<void> {
   await steps.killLeader();
   await steps.expect("succeeds", "old", "fs ls /", /after.*moved/s);
   await steps.expect("succeeds", "old", "fs rm /moved /after");
+  await steps.expect("succeeds", "new", "policy set / --cache-max 1TB");
+  await steps.expect("succeeds", "old", "policy get /");
+  await steps.expect("succeeds", "new", "policy clear / cache-share");
 }
 
 async function refuseOldServers(steps: Steps): Promise<void> {

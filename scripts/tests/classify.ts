@@ -33,11 +33,13 @@ const subjects: Readonly<Record<string, readonly string[]>> = {
     "integration/cluster/idle.",
     "integration/fuse/leased-reads.",
     "integration/fuse/small-writes.",
+    "integration/reads/shares/small.",
     "integration/ufs/writeback-batches.",
   ],
   "long-counts": [
     "integration/reads/counts/",
     "integration/reads/data-set-counts.",
+    "integration/reads/shares/full-size.",
     "integration/fuse/workday-counts.",
   ],
   access: [

@@ -280,8 +280,10 @@ export class Capacity {
   /** Yields possible victims in order. Only dirty data may displace pins, or the minimums of shares. */
   *#candidates(tier: Tier, dirty: boolean): Iterable<BlockFile> {
     const { shares } = this;
-    if (!shares.any) return yield* this.#byRank(tier, dirty);
-    if (!dirty) return yield* shares.victims([tier]);
+    if (!shares.any || !dirty) {
+      yield* shares.any ? shares.victims([tier]) : this.#byRank(tier, dirty);
+      return;
+    }
     const seen = new Set<BlockFile>();
     const lists = [shares.victims([tier]), shares.surplusPins([tier]), shares.forced([tier])];
     for (const list of [...lists, this.#byRank(tier, dirty)])

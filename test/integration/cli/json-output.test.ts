@@ -11,7 +11,12 @@ import { fileInfo, fileLocations } from "../../../src/api/schemas/files.ts";
 import { lineageRun } from "../../../src/api/schemas/history.ts";
 import * as lineage from "../../../src/api/schemas/lineage.ts";
 import { mount, unmounted } from "../../../src/api/schemas/mounts.ts";
-import { dataPolicy, pathPolicy, policyList } from "../../../src/api/schemas/policies.ts";
+import {
+  cacheShareList,
+  dataPolicy,
+  pathPolicy,
+  policyList,
+} from "../../../src/api/schemas/policies.ts";
 import { logLevelSetting, logRecord, processEntry } from "../../../src/api/schemas/processes.ts";
 import { lineageStatus, reproResult } from "../../../src/api/schemas/repro.ts";
 import { statsSample } from "../../../src/api/schemas/stats.ts";
@@ -91,6 +96,15 @@ describe("The output of --json", function () {
     const policy = await printed(pathPolicy, "policy get /ruled");
     assert.deepEqual(policy, await api.ok("GET /policy?path=/ruled"));
     await printed(policyList.shape.policies, "policy ls");
+    await api.ok("PATCH /policy?path=/ruled", { cacheShare: { minBytes: 5, maxBytes: 9 } });
+    const { own } = await printed(pathPolicy, "policy set /ruled --cache-min none");
+    assert.deepEqual(own.cacheShare, { maxBytes: 9 });
+    const shares = await printed(cacheShareList.shape.shares, "fs shares");
+    assert.deepEqual(
+      shares.map(({ path, maxBytes }) => [path, maxBytes]),
+      [["/ruled", 9]],
+    );
+    assert.deepEqual({ shares }, await api.ok("GET /cache-shares"));
     await printed(pathPolicy, "policy clear /ruled");
   });
 

@@ -15,7 +15,7 @@ done
 expect '[]' "$(weir policy ls --json)" || exit 1
 
 weir policy set /bob --cache-max 100MB && bob policy set /bob --replication-min 2 || exit 1
-within 60 isPinned "38.1 MiB" || { weir fs df; exit 1; }
-bob fs shares | grep -E '^/bob .* 38.1 MiB +38.1 MiB' || { bob fs shares; exit 1; }
+within 60 isPinned "40.0 MB" || { weir fs df; exit 1; }
+bob fs shares | grep -E '^/bob .* 40.0 MB +40.0 MB' || { bob fs shares; exit 1; }
 weir policy clear /bob cache-share || exit 1
 within 60 isPinned "0 B" || { weir fs df; exit 1; }

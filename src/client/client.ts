@@ -52,6 +52,7 @@ import { FailedRuns } from "./lineage/logs/failed-runs.ts";
 import { JobLogs } from "./lineage/logs/job-logs.ts";
 import { Jobs } from "./lineage/incremental-runs/jobs.ts";
 import { Mounts } from "./admin/mounts.ts";
+import { Cache } from "./monitoring/cache.ts";
 import { Processes } from "./monitoring/processes.ts";
 import { splitPath } from "./path-names.ts";
 import { PathPolicies } from "./admin/path-policies.ts";
@@ -96,6 +97,7 @@ export class WeirClient {
   readonly policies: PathPolicies;
   readonly mounts: Mounts;
   readonly replicas: Replicas;
+  readonly cache: Cache;
   readonly writeback: Writeback;
   readonly processes: Processes;
   readonly treeOps: TreeOps;
@@ -126,6 +128,7 @@ export class WeirClient {
     this.policies = new PathPolicies(paths);
     this.mounts = new Mounts(paths);
     this.replicas = new Replicas(paths);
+    this.cache = new Cache(paths);
     this.writeback = new Writeback(paths);
     this.processes = new Processes(connection.masters, connection.config);
     this.treeOps = new TreeOps(paths);

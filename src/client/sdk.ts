@@ -26,6 +26,7 @@ import type { RecoveryWait } from "./read/layouts.ts";
 import type { FileHandle, RenameOptions } from "./file-system.ts";
 import type { MountChanges, MountOptions, UnionOptions } from "./admin/mount-options.ts";
 import type { FileList as IndexedFiles, ListedFile } from "./by-path/file-list.ts";
+import type { CacheSurvey } from "./monitoring/cache-survey.ts";
 import { errorAt, withPathErrors } from "./path-errors.ts";
 import { fromText, toText } from "./path-names.ts";
 import { decodePaths, WeirLineage } from "./sdk/lineage.ts";
@@ -50,6 +51,7 @@ export type {
   UnionOptions,
 } from "./admin/mount-options.ts";
 export type {
+  CacheSurvey,
   FailureSummary,
   JobFreshness,
   LogEntry,
@@ -476,6 +478,25 @@ export class Weir extends WeirLineage {
   }
 
   /**
+   * Returns how much of a file, tree or data set is cached. Follows symbolic links as a load does.
+   * @param options.exact Count every file. Default: false, which samples a large tree.
+   */
+  cached(path: string, { exact }: { exact?: boolean } = {}): Promise<CacheSurvey> {
+    return this.#client.cache.measure(fromText(path), { exact }).then(decodeSurvey);
+  }
+
+  /**
+   * Waits until an exact count finds `percent` (default 100) of a tree cached. It loads nothing. After
+   * `timeoutMs` (default: an hour), the result has `isReached: false`. With 0, there is one check.
+   */
+  waitCached(
+    path: string,
+    { percent = 100, timeoutMs = 3_600_000 }: { percent?: number; timeoutMs?: number } = {},
+  ): Promise<CacheSurvey & { isReached: boolean }> {
+    return this.#client.cache.waitFor(fromText(path), { percent, timeoutMs }).then(decodeSurvey);
+  }
+
+  /**
    * Evicts the persisted files at or under `path`. Returns the number of block files to be freed.
    */
   free(path: string): Promise<number> {
@@ -490,6 +511,15 @@ export class Weir extends WeirLineage {
   close(): Promise<void> {
     return this.#client.inodes.flushAll().finally(() => this.#client.close());
   }
+}
+
+function decodeSurvey<T extends CacheSurvey>({ skippedLinks, ...survey }: T) {
+  const samples = skippedLinks?.samples.map((link) => ({
+    ...link,
+    path: toText(link.path),
+    target: toText(link.target),
+  }));
+  return { ...survey, skippedLinks: skippedLinks && { ...skippedLinks, samples: samples! } };
 }
 
 function decodeStatus(status: FileStatus): FileStatus {

@@ -190,6 +190,26 @@ export class IndexReader {
     return { ...totals, from, to: from + totals.rows };
   }
 
+  /**
+   * Divides the positions [from, to) where parts begin, or else where pages do. It reads at most a footer.
+   * The `bytes` of a range are those of its whole part or page.
+   */
+  async divide(from: number, to: number): Promise<{ from: number; to: number; bytes: number }[]> {
+    const overlaps = ({ all, before }: Spans<Span>, start: number) =>
+      all
+        .map(({ bytes }, i) => ({
+          from: Math.max(from, start + before[i]!.rows),
+          to: Math.min(to, start + before[i + 1]!.rows),
+          bytes,
+        }))
+        .filter((each) => each.from < each.to);
+    const part = this.#parts.ofRank("rows", from);
+    if (to > this.#parts.before[part + 1]!.rows) return overlaps(this.#parts, 0);
+    const { id } = this.#parts.all[part]!;
+    const footer = (this.#cache.get(id) as Footer | undefined) ?? (await this.#footerOf(part));
+    return overlaps(footer.pages, this.#parts.before[part]!.rows);
+  }
+
   /** Returns the number of files before a position of at most `totals.rows`. */
   async filesBefore(position: number): Promise<number> {
     if (position === this.totals.rows) return this.totals.files;

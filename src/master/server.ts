@@ -56,6 +56,7 @@ import { serveLineage } from "./handlers/lineage/lineage.ts";
 import { serveNamespace } from "./handlers/namespace/lookups.ts";
 import { servePrefetch } from "./handlers/prefetch.ts";
 import { serveResolveFiles } from "./handlers/resolve-files.ts";
+import { serveCachedPieces } from "./handlers/namespace/cached-pieces.ts";
 import { servePaths } from "./handlers/paths.ts";
 import { Relay } from "./runtime/relay.ts";
 import { serveProcesses } from "./monitoring/processes.ts";
@@ -512,6 +513,7 @@ function serveAll(
   serveResolveFiles(authorized, parts);
   serveDataSets(authorized, parts);
   servePaths(authorized, parts);
+  serveCachedPieces(authorized, parts);
   servePrefetch(authorized, parts);
   serveSync(authorized, parts);
   serveWorkers(server, parts);

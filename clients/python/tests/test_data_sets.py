@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from weir import FileList, WeirError, WeirFileSystem
+from weir import Cached, FileList, WeirError, WeirFileSystem, cached, load, wait_cached
 from weir.torch import FileDataset, LocalSampler
 
 NAMES = [f"train/{label}/é{index:02}" for label in "ab" for index in range(20)]
@@ -95,3 +95,17 @@ def test_gives_every_file_to_a_rank(ranks):
     shares = [list(LocalSampler(files, hosts, rank)) for rank in range(ranks)]
     assert {len(each) for each in shares} == {math.ceil(40 / ranks)}
     assert set().union(*shares) == set(range(40))
+
+
+def test_tells_the_cached_percentage_and_waits_for_it(weir_cluster, tmp_path):
+    for name, size in {"a": 100, "b": 300}.items():
+        (tmp_path / name).write_bytes(bytes(size))
+    mount = {"path": "/gated", "uri": tmp_path.as_uri(), "immutable": True}
+    weir_cluster.client.request("POST", "/mounts", json=mount)
+    load("/gated/a", progress=False)
+    assert cached("weir://gated") == Cached(25, 400, 100, 2, False, True, ())
+    with pytest.raises(WeirError, match="25% is cached") as raised:
+        wait_cached("/gated", 50, timeout=0)
+    assert raised.value.code == "DeadlineExceeded"
+    load("/gated", progress=False)
+    assert wait_cached("/gated", timeout=60).percent == 100

@@ -11,6 +11,7 @@ import { baseName, parentOf } from "../../lib/names.ts";
 import { useApi } from "../../lib/poll.ts";
 import { href } from "../../lib/router.ts";
 import { useAllowed } from "./allowed-actions.ts";
+import { Cached } from "./cached.tsx";
 import { cachedShare, persistenceBadge } from "./entries.tsx";
 import { FileActions } from "./file-actions.tsx";
 import { Preview } from "./preview.tsx";
@@ -40,6 +41,7 @@ export function Details({ path, onClose }: { path: string; onClose: (() => void)
               }}
             />
             {hasContent && isReadable && <Locations path={path} />}
+            {file.kind === "directory" && isReadable && <Cached path={path} />}
           </>
         )}
       </Loaded>

@@ -27,6 +27,7 @@ import { recoveryRoutes } from "./routes/recovery.ts";
 import { jobLogRoutes } from "./routes/job-logs.ts";
 import { reproRoutes } from "./routes/repro.ts";
 import { batchRoutes } from "./routes/batches.ts";
+import { cacheRoutes } from "./routes/cache.ts";
 import { clusterRoutes } from "./routes/cluster.ts";
 import { downloadRoutes } from "./routes/downloads.ts";
 import { fileRoutes } from "./routes/files.ts";
@@ -38,6 +39,7 @@ const areas: readonly ((api: Api, gateway: Gateway) => void)[] = [
   // The routes appear in the OpenAPI document in this order.
   whoamiRoutes,
   fileRoutes,
+  cacheRoutes,
   downloadRoutes,
   batchRoutes,
   uploadRoutes,

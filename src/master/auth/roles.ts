@@ -66,6 +66,8 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   listUploads: readers,
   treeOps: readers,
   usageOf: readers,
+  outlineDirectory: readers,
+  cachedPieces: readers,
   policyOf: readers,
   cacheShares: readers,
   recover: readers,

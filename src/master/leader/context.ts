@@ -80,6 +80,7 @@ export function serviceContext(options: LeaderServicesOptions) {
     ...caches,
     ...options,
     shares,
+    lookup,
     propose: proposer.propose.bind(proposer),
     dispatcher,
     rateLimits,

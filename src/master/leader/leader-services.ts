@@ -12,6 +12,7 @@ import type { LayoutBuilder } from "../reads/layouts.ts";
 import type { Caches } from "../replication/cached-replicas.ts";
 import { PinChanges } from "../replication/pin-changes.ts";
 import type { CacheShares } from "../workers/cache-shares.ts";
+import type { CacheLookup } from "../workers/cache-lookup.ts";
 import { Releases } from "../workers/releases.ts";
 import type { TaskDispatcher } from "../workers/task-dispatcher.ts";
 import { prefetchBase } from "../writeback/base-prefetch.ts";
@@ -38,6 +39,7 @@ export interface LeaderServices
   readonly rateLimits: UfsRateLimits;
   readonly layouts: LayoutBuilder;
   readonly caches: Caches;
+  readonly lookup: CacheLookup;
   readonly leases: LeaseRecalls;
   readonly releases: Releases;
   readonly obsolete: ObsoleteObjects;
@@ -75,6 +77,7 @@ export function startLeaderServices(options: LeaderServicesOptions): LeaderServi
     rateLimits,
     layouts,
     caches,
+    lookup: shared.lookup,
     leases,
     indexBuilder: new IndexBuilder(shared),
     generations: new GenerationCollector(shared, shared.config.master.retiredGraceMs),

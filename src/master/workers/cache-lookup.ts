@@ -40,6 +40,8 @@ interface Query {
 export class CacheLookup {
   readonly #options: CacheLookupOptions;
   readonly #waiting: Query[] = [];
+  /** When each worker last failed to answer. */
+  readonly #unansweredMs = new Map<WorkerId, number>();
   #batches = 0;
 
   constructor(options: CacheLookupOptions) {
@@ -58,6 +60,17 @@ export class CacheLookup {
     });
   }
 
+  /** Returns the workers that are silent or down, or have missed a lookup since a monotonic time. */
+  unresponsiveSince(startMs: number): WorkerId[] {
+    const { reader, responds } = this.#options;
+    const hasMissed = (id: WorkerId) => (this.#unansweredMs.get(id) ?? -Infinity) >= startMs;
+    return workersOf(reader)
+      .filter(({ id, state, mayReturn }) =>
+        state === "live" ? !responds(id) || hasMissed(id) : mayReturn === true,
+      )
+      .map(({ id }) => id);
+  }
+
   async #drain(): Promise<void> {
     this.#batches++;
     await nextTurn();
@@ -73,8 +86,10 @@ export class CacheLookup {
   async #ask(worker: WorkerId, batch: readonly Query[]): Promise<void> {
     const own = batch.filter(({ among }) => among?.includes(worker) !== false);
     const found = own.length === 0 ? [] : await this.#run(worker, own);
-    if (found === undefined) for (const { answer } of own) answer.unanswered.push(worker);
-    else for (const each of found) own[each.index]?.answer.add(worker, each);
+    for (const each of found ?? []) own[each.index]?.answer.add(worker, each);
+    if (found !== undefined) return;
+    this.#unansweredMs.set(worker, this.#options.clock.monotonicMs());
+    for (const { answer } of own) answer.unanswered.push(worker);
   }
 
   async #run(worker: WorkerId, queries: readonly Query[]) {

@@ -18,6 +18,7 @@ import { feedMethods } from "./master/feed.ts";
 import { trashMethods } from "./trash.ts";
 import { hostMethods } from "./hosts.ts";
 import { revocationMethods } from "./revocations.ts";
+import { cacheMethods } from "./master/cache.ts";
 import { dataSetMethods } from "./master/data-sets.ts";
 
 export const masterApi = {
@@ -37,6 +38,7 @@ export const masterApi = {
   ...multipartMethods,
   ...trashMethods,
   ...dataSetMethods,
+  ...cacheMethods,
   ...processApi,
   ...jobFileMethods,
   ...jobLogMethods,

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { mkdir, mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { CacheSurvey } from "../../../src/client/monitoring/cache-survey.ts";
+import { CacheSurvey } from "../../../src/kubernetes/operator/dataset/survey.ts";
 import { WeirClient } from "../../../src/client/client.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
 import { RpcClient } from "../../../src/rpc/tcp/client.ts";

@@ -3,6 +3,7 @@
 import fsspec
 
 from weir.arrow import dataset
+from weir.caching import Cached, cached, wait_cached
 from weir.client import Client
 from weir.data_sets import FileList
 from weir.errors import WeirError
@@ -11,6 +12,7 @@ from weir.lineage import In, Lineage, Out
 from weir.loading import Loaded, load
 
 __all__ = [
+    "Cached",
     "Client",
     "FileList",
     "In",
@@ -19,8 +21,10 @@ __all__ = [
     "Out",
     "WeirError",
     "WeirFileSystem",
+    "cached",
     "dataset",
     "load",
+    "wait_cached",
 ]
 
 # The entry point does this too, but only if the package is installed.

@@ -11,6 +11,7 @@ import { printResult, countOf } from "../../format/output.ts";
 import { parsePath } from "../../paths.ts";
 import { parseReplicas, parseSize } from "../../format/units.ts";
 import { loadMetadata } from "../mounts/sync.ts";
+import { registerCached } from "./cached.ts";
 import { followTreeOp } from "./data-jobs.ts";
 import { loadList } from "./load-list.ts";
 import { withProgress } from "../../progress/progress.ts";
@@ -76,6 +77,7 @@ export function registerCaching(command: AddCommand, context: CliContext): void 
         replicas,
       });
     });
+  registerCached(command, context);
   command(
     "free <path>",
     "Evict persisted files from the cache, except replicas that a policy requires (see weir policy)",

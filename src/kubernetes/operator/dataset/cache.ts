@@ -1,6 +1,5 @@
 /** Publishes how much of a Dataset is cached: in its status, and as labels on nodes. */
 import { LRUCache } from "lru-cache";
-import { CacheSurvey } from "../../../client/monitoring/cache-survey.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { mergePatch, undefinedIfNotFound } from "../../client.ts";
@@ -8,6 +7,7 @@ import type { OperatorContext } from "../resource.ts";
 import { type Identity, pathOf } from "./identity.ts";
 import { type Level, levelsOf, nodeLabelOf } from "./locality.ts";
 import type { DatasetPass } from "./resource.ts";
+import { CacheSurvey } from "./survey.ts";
 import type { Worker } from "./workers.ts";
 
 /** Bounds the leader's work per pass. A large Dataset is surveyed over several passes. */

@@ -1,0 +1,42 @@
+/** Schemas for the contents of the cache. */
+import * as z from "zod";
+import { apiPath, queryFlag } from "./common.ts";
+import { dataJob } from "./data-jobs.ts";
+import { count, shownPath, totalBytes } from "./fields.ts";
+
+/** Query of `GET /files/cached` */
+export const cachedQuery = z.strictObject({
+  path: apiPath,
+  exact: queryFlag.describe("Count every file, which takes minutes for millions"),
+  knownOnly: queryFlag.describe("List nothing in the UFS. Ignored with `exact` or `wait`."),
+  wait: z.coerce.number().min(0).max(100).optional().describe("Wait for this percentage"),
+  timeoutMs: z.coerce
+    .number()
+    .int()
+    .min(0)
+    .max(86_400_000)
+    .default(45_000)
+    .describe("The longest wait. With 0, there is one check."),
+});
+
+/** `GET /files/cached` */
+export const cachedData = z.object({
+  path: shownPath,
+  percent: z.number().describe("The cached percentage of `bytes`, rounded down to a tenth"),
+  bytes: totalBytes.describe("The size of the files, including the targets of symbolic links"),
+  cachedBytes: totalBytes.describe("On at least one worker that responds"),
+  files: totalBytes,
+  estimated: z.boolean().describe("Whether the figures come from a sample"),
+  complete: z.boolean().describe("False if directories are unlisted or unreadable"),
+  unlistedDirectories: totalBytes.describe(
+    "Directories whose files in the UFS are not all known. With any, `percent` is an upper bound.",
+  ),
+  unreadableDirectories: totalBytes.describe("Directories that the caller may not list"),
+  unresponsiveWorkers: z.array(count).describe("Workers whose data counts as not cached"),
+  skippedLinks: dataJob.shape.skippedLinks,
+  reached: z
+    .boolean()
+    .optional()
+    .describe("With `wait`: whether an exact and complete count has found that percentage"),
+});
+export type CachedData = z.infer<typeof cachedData>;

@@ -1,0 +1,84 @@
+/** Tells how much of a tree is cached, and waits for a percentage. */
+import { raced, withTimeout } from "../../lib/abort.ts";
+import { sleep, systemClock } from "../../lib/clock.ts";
+import { WeirError } from "../../lib/errors.ts";
+import { PathOperations } from "../paths.ts";
+import { type CacheSurvey, surveyCache } from "./cache-survey.ts";
+
+export interface MeasureOptions {
+  /** Count every file, after a sync with the UFS if one is due. Otherwise a large tree is sampled. */
+  readonly exact?: boolean | undefined;
+  /** Without `exact`: whether to list directories in the UFS that were never listed. Default: true. */
+  readonly lists?: boolean | undefined;
+  readonly signal?: AbortSignal | undefined;
+}
+
+export interface WaitOptions {
+  /** From 0 to 100. */
+  readonly percent: number;
+  /** With 0, there is one check, however long it takes. */
+  readonly timeoutMs: number;
+  readonly signal?: AbortSignal | undefined;
+  /** Gets each result that does not end the wait. */
+  readonly onSurvey?: (survey: CacheSurvey) => void;
+}
+
+/** An estimate that is this many points short of the goal is worth an exact count. */
+const marginPercent = 10;
+const minPauseMs = 500;
+
+export class Cache extends PathOperations {
+  /** @throws WeirError as `stat`; `PermissionDenied` if the path is a directory that cannot be listed */
+  measure(path: string, options: MeasureOptions = {}): Promise<CacheSurvey> {
+    const { exact = false, lists = true, signal } = options;
+    const listing = exact ? "sync" : lists ? "peek" : "known";
+    return surveyCache(this.paths, path, { listing, signal });
+  }
+
+  /**
+   * Waits until `percent` of the bytes are cached. Only an exact count of the whole tree can say so.
+   * Otherwise it returns the last result at the timeout.
+   * @throws WeirError as `measure`; `DeadlineExceeded` if there is no result by then
+   */
+  async waitFor(path: string, options: WaitOptions): Promise<CacheSurvey & { isReached: boolean }> {
+    const { percent, timeoutMs, onSurvey } = options;
+    if (!(percent >= 0 && percent <= 100 && timeoutMs >= 0)) {
+      const expected = "a percentage from 0 to 100, and a timeout that is not negative";
+      throw new WeirError("InvalidArgument", `Cannot wait for the cache: expected ${expected}`);
+    }
+    let last: CacheSurvey | undefined;
+    const check = async (signal: AbortSignal | undefined) => {
+      // A new sample each time, or an unlucky one could stay below the goal forever.
+      last = await surveyCache(this.paths, path, { listing: "peek", seed: Math.random(), signal });
+      // A sample that misses any byte disproves 100 %.
+      const isNear = last.percent >= (percent === 100 ? percent : percent - marginPercent);
+      if (last.isEstimate && !isNear) return false;
+      if (last.isEstimate) onSurvey?.(last);
+      last = await this.measure(path, { exact: true, signal });
+      const { bytes, cachedBytes, unlistedDirectories, unreadableDirectories } = last;
+      const isEnough =
+        percent === 100 ? cachedBytes === bytes : 100 * cachedBytes >= percent * bytes;
+      return isEnough && unlistedDirectories + unreadableDirectories === 0;
+    };
+    const repeat = async (signal: AbortSignal) => {
+      for (let startMs = performance.now(); !(await check(signal)); startMs = performance.now()) {
+        onSurvey?.(last!);
+        // The masters spend at most half of the time on this, because they also serve the load.
+        await sleep(Math.max(minPauseMs, performance.now() - startMs), signal);
+      }
+      return true;
+    };
+    const late = new WeirError("DeadlineExceeded", `Cannot measure "${path}": the time is up`);
+    const waiting =
+      timeoutMs === 0
+        ? check(options.signal)
+        : withTimeout(timeoutMs, options.signal, (each) => raced(repeat(each), each), systemClock, {
+            errorOf: () => late,
+          });
+    const isReached = await waiting.catch((error: unknown) => {
+      if (error === late && last !== undefined) return false;
+      throw error;
+    });
+    return { ...last!, isReached };
+  }
+}

@@ -1,8 +1,9 @@
 /** Converts what is known about the cache to the form of the REST API and of `--json`. */
 import type { CacheSurvey } from "../client/monitoring/cache-survey.ts";
+import type { Cache } from "../client/monitoring/cache.ts";
 import { toApiPath } from "./paths.ts";
 import { skippedLinksOf } from "./policies.ts";
-import type { CachedData } from "./schemas/cache.ts";
+import type { CachedData, Top } from "./schemas/cache.ts";
 
 export function cachedDataOf(
   path: string,
@@ -22,5 +23,17 @@ export function cachedDataOf(
     unresponsiveWorkers: [...survey.unresponsiveWorkers],
     skippedLinks: skippedLinksOf(survey.skippedLinks),
     reached: survey.isReached,
+  };
+}
+
+export function topOf(found: Awaited<ReturnType<Cache["top"]>>): Top {
+  const { windowMs, total, users, paths, seesAllUsers, unresponsive } = found;
+  return {
+    windowMs,
+    total,
+    users: [...users],
+    paths: paths.map((row) => ({ ...row, path: row.path && toApiPath(row.path) })),
+    allUsers: seesAllUsers,
+    unresponsiveWorkers: [...unresponsive],
   };
 }

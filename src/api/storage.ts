@@ -31,13 +31,26 @@ export function mountOf(mount: MountInfo): Mount {
 export function savingsOf({ sinceMs, mounts }: TrafficByMount): CacheSavings {
   return {
     sinceMs,
-    mounts: mounts.map(({ mountId, path, ...counts }) => ({
-      id: mountId,
-      path: toApiPath(path),
-      ...counts,
-      savedBytes: counts.readBytes - counts.fetchedBytes,
-      savedRequests: counts.readRequests - counts.fetchRequests,
-    })),
+    mounts: mounts.map((mount) => {
+      const { readBytes, fetchedBytes, readRequests, fetchRequests } = mount;
+      const requests = {
+        // Masters of format 17 count only the fetches.
+        get: mount.getRequests ?? fetchRequests,
+        head: mount.headRequests ?? 0,
+        list: mount.listRequests ?? 0,
+        put: mount.putRequests ?? 0,
+        delete: mount.deleteRequests ?? 0,
+      };
+      return {
+        id: mount.mountId,
+        path: toApiPath(mount.path),
+        ...pick(mount, "uri", "passthroughBytes"),
+        ...{ readBytes, fetchedBytes, readRequests, fetchRequests, requests },
+        savedBytes: Math.max(0, readBytes - fetchedBytes),
+        // Changes would have gone to the UFS without Weir too.
+        savedRequests: Math.max(0, readRequests - requests.get - requests.head - requests.list),
+      };
+    }),
   };
 }
 

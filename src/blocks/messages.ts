@@ -51,6 +51,8 @@ const ufsSource = struct({
   blockOffset: unsigned(),
   /** The size of the object if it is immutable, which affects its owners (rpc/placement.ts). */
   wholeBytes: appended(unsigned()),
+  /** The user whose miss a worker forwards. Only statistics use it. */
+  uid: appended(unsigned()),
 });
 export type UfsSource = Infer<typeof ufsSource>;
 

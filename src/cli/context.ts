@@ -15,6 +15,7 @@ export interface CliContext {
     write(data: string | Uint8Array, done?: () => void): unknown;
     isTTY?: boolean;
     fd?: number;
+    rows?: number;
   };
   readonly stderr: { write(text: string): unknown; isTTY?: boolean; columns?: number };
   /**

@@ -26,7 +26,7 @@ const everyday: Readonly<Record<string, Readonly<Record<string, string>>>> = {
 
 /** The remaining commands by task. Only their names are shown. */
 const others: Readonly<Record<string, readonly string[]>> = {
-  Monitor: ["status", "dashboard", "stats", "processes", "logs"],
+  Monitor: ["status", "dashboard", "stats", "top", "processes", "logs"],
   Diagnose: ["doctor", "bench", "fsck", "journal"],
   Maintain: ["cluster", "host", "workers", "backup"],
   Secure: ["login", "logout", "user", "token", "whoami", "cert", "join-token"],

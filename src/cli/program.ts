@@ -8,6 +8,7 @@ import { registerDestroy } from "./commands/cluster/destroy.ts";
 import { registerBench } from "./commands/diagnose/bench.ts";
 import { registerDoctor } from "./commands/diagnose/doctor.ts";
 import { registerStats } from "./commands/diagnose/stats.ts";
+import { registerTop } from "./commands/diagnose/top.ts";
 import { registerFs } from "./commands/fs/fs.ts";
 import { registerFsck } from "./commands/cluster/fsck.ts";
 import { registerFuse } from "./commands/fuse/fuse.ts";
@@ -68,6 +69,7 @@ export function buildProgram(context: CliContext, version: string): Command {
   registerDashboard(program, context);
   registerDoctor(program, context);
   registerStats(program, context);
+  registerTop(program, context);
   registerBench(program, context);
   registerJoin(program, context);
   registerJoinToken(program, context);

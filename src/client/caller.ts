@@ -14,6 +14,12 @@ export function processCaller(): Caller {
   return { uid, gid, groups };
 }
 
+/** Returns the user behind a caller. For the superuser, that is the token's user, or else this process's. */
+export function personOf(caller: Actor, credentials: Credentials | undefined) {
+  const { uid, gid } = caller === "superuser" ? (credentials?.user ?? processCaller()) : caller;
+  return { uid, gid };
+}
+
 /** Returns the identity to use when the client's options specify none. */
 export function defaultCaller(credentials: Credentials | undefined): Actor {
   const user = credentials?.user;

@@ -244,12 +244,14 @@ export async function openConnection(options: ClientOptions): Promise<Connection
       listener.onGap(index);
     },
   });
-  const traffic = TrafficReporter.to(masters, [inodes.traffic.byMount], () => {
+  const totals = () => {
     const { local, remote } = inodes.readBytes;
     const writeBytes = inodes.traffic.writtenBytes;
     const { missBytes } = inodes.queue;
     return { readBytes: local + remote, shortCircuitBytes: local, writeBytes, missBytes };
-  });
+  };
+  const { byMount, byFile } = inodes.traffic;
+  const traffic = TrafficReporter.to(masters, [byMount], totals, [byFile]);
   const close = async () => {
     await inodes.close();
     leaseHolder?.table.close();

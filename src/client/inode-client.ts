@@ -28,6 +28,7 @@ import { announce } from "./inodes/announce.ts";
 import type { Transfers } from "./read/transfers.ts";
 import type { Commits } from "./commit/commits.ts";
 import type { FetchQueue } from "./prefetch/queue.ts";
+import { personOf } from "./caller.ts";
 import type { ClientTraffic } from "./traffic.ts";
 import { isSyncedByClose } from "../rpc/protocol/durability.ts";
 import { isWriteThrough } from "./write/until-persisted.ts";
@@ -149,7 +150,8 @@ export class InodeClient extends InodeCommands implements FileSystem {
     const { smallFiles } = this.#dependencies;
     if (smallFiles === undefined || !isDataSetId(inode)) return this.#opens.open(inode, options);
     const open = (...args: [InodeId, OpenOptions]) => this.#opens.open(...args);
-    const user = { masters: this.options.masters, open };
+    const { masters, caller } = this.options;
+    const user = { masters, open, uid: personOf(caller, masters.credentials).uid };
     return (await smallFiles.open(user, inode, options)) ?? open(inode, options);
   }
 

@@ -6,7 +6,7 @@ import { masterApi } from "../rpc/protocol/master-api.ts";
 import type { MasterConnection } from "../rpc/leader-discovery/master-connection.ts";
 import type { Method } from "../rpc/tcp/method.ts";
 import type { Actor, FileStatus } from "../rpc/protocol/namespace.ts";
-import { processCaller } from "./caller.ts";
+import { personOf } from "./caller.ts";
 import type { Connection } from "./connection.ts";
 import type { ListOptions, ReadRange, ResolvedFile } from "./file-system.ts";
 import type { InodeClient } from "./inode-client.ts";
@@ -64,9 +64,7 @@ export class Paths {
     this.grants = dataSets;
     this.caller = caller;
     this.execute = (command, operation, options) => session.execute(command, operation, options);
-    const { uid, gid } =
-      caller === "superuser" ? (masters.credentials?.user ?? processCaller()) : caller;
-    this.owner = { uid, gid };
+    this.owner = personOf(caller, masters.credentials);
   }
 
   /** Sends an idempotent request to the leader. */

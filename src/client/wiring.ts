@@ -127,7 +127,8 @@ export function createInodeClient(options: InodeClientOptions): InodeClient {
 }
 
 /** Builds the components of the read path, as `FileReader` declares them in `ReadSources`. */
-function makeReadSources(options: InodeClientOptions, { readBytes, byMount }: ClientTraffic) {
+function makeReadSources(options: InodeClientOptions, traffic: ClientTraffic) {
+  const { readBytes, byMount, byFile } = traffic;
   const { masters, cache, clock, logger, config, blocks } = options;
   const { operationTimeoutMs, shortCircuit, containerReads, zone, machine } = config.client;
   const { recoveryWaitMs } = config.master;
@@ -162,7 +163,7 @@ function makeReadSources(options: InodeClientOptions, { readBytes, byMount }: Cl
   });
   const budget = options.buffers?.reads ?? new ReadBudget(readMemoryBytes(config));
   const transfers = new Transfers({ ...choice, blocks, readBytes, byMount });
-  const fetching = { ...options, ...choice, transfers, budget };
+  const fetching = { ...options, ...choice, transfers, budget, byFile };
   const queue = new FetchQueue(fetching);
   budget.cacheBytes = () => queue.cacheBytes;
   const prefetches = config.client.prefetchBytes > 0;
@@ -184,5 +185,6 @@ function makeReadSources(options: InodeClientOptions, { readBytes, byMount }: Cl
     models: new ModelLoads(budget),
     readBytes,
     byMount,
+    byFile,
   };
 }

@@ -530,6 +530,7 @@ function serveAll(
   serveRevocations(server, parts);
   serveHosts(server, parts, audit);
   statistics.serve(server);
+  statistics.activity.serve(authorized);
   serveBackup(authorized, parts);
   serveFsck(authorized, parts);
   if (monitor !== undefined) monitorMaster(monitor, parts, statistics);

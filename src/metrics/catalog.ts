@@ -126,10 +126,27 @@ const traffic = {
     "mount_id",
   ),
   weir_cluster_mount_fetch_requests_total: counter("Read requests sent to the UFS.", "mount_id"),
+  weir_cluster_mount_ufs_requests_total: counter(
+    "All requests sent to the UFS, with retries: `get`, `head`, `list`, `put` or `delete`.",
+    "mount_id",
+    "kind",
+  ),
+  weir_cluster_mount_written_bytes_total: counter("Bytes that clients wrote.", "mount_id"),
+  weir_cluster_mount_miss_bytes_total: counter(
+    "Bytes fetched from the UFS for readers.",
+    "mount_id",
+  ),
   weir_cluster_mount_passthrough_bytes_total: counter(
     "Size of the persisted files opened with FUSE passthrough, whose reads are not counted.",
     "mount_id",
   ),
+  weir_cluster_share_read_bytes_total: counter(
+    "Bytes read in each share of the cache, with whole files for passthrough. The id 0 stands for all other data.",
+    "share_id",
+  ),
+  weir_cluster_share_written_bytes_total: counter("Bytes that clients wrote.", "share_id"),
+  weir_cluster_share_miss_bytes_total: counter("Bytes fetched from a UFS for readers.", "share_id"),
+  weir_cluster_share_fetch_requests_total: counter("Read requests sent to a UFS.", "share_id"),
   weir_cluster_metadata_operations_total: counter(
     "Metadata reads and changes requested by clients.",
   ),

@@ -11,8 +11,8 @@ import { LatencyHistogram } from "./histogram.ts";
 
 type Value = number | boolean;
 /**
- * A metric's current value or, for a metric with one label, a map from label value to metric value.
- * Undefined omits the metric from the scrape.
+ * A metric's current value or, for a metric with labels, a map from label value to metric value. The
+ * values of several labels are joined by commas. Undefined omits the metric from the scrape.
  */
 export type Reading = Value | Readonly<Record<string, Value>> | undefined;
 
@@ -86,7 +86,7 @@ export class Metrics {
       await (pending ??= waitAtMost(readingTimeoutMs, refresh()));
       const isRecent = performance.now() - latest.atMs < maxReadingAgeMs;
       const reading = isRecent ? latest.reading : undefined;
-      return { name, type, help, values: samplesOf(reading, labelNames[0]!) };
+      return { name, type, help, values: samplesOf(reading, labelNames) };
     };
     this.#put(name, { name, get });
   }
@@ -115,11 +115,18 @@ export class Metrics {
   }
 }
 
-function samplesOf(reading: Reading, label: string): { labels: object; value: number }[] {
+function samplesOf(
+  reading: Reading,
+  names: readonly string[],
+): { labels: object; value: number }[] {
   if (reading === undefined) return [];
   if (typeof reading !== "object") return [{ labels: {}, value: Number(reading) }];
+  const labelsOf = (key: string) =>
+    Object.fromEntries(
+      (names.length > 1 ? key.split(",") : [key]).map((each, i) => [names[i]!, each]),
+    );
   return Object.entries(reading).map(([key, value]) => ({
-    labels: { [label]: key },
+    labels: labelsOf(key),
     value: Number(value),
   }));
 }

@@ -2,7 +2,7 @@
 import type { MountId } from "../lib/ids.ts";
 import { mountTrafficKeys, type MountTraffic } from "./protocol/traffic.ts";
 
-type Counts = { -readonly [Key in keyof MountTraffic]: MountTraffic[Key] };
+type Counts = { -readonly [Key in keyof MountTraffic]-?: NonNullable<MountTraffic[Key]> };
 
 export class MountCounters {
   readonly #counts = new Map<MountId, Counts>();
@@ -20,7 +20,7 @@ export class MountCounters {
   add(all: readonly MountTraffic[]): void {
     for (const more of all) {
       const counts = this.of(more.mountId);
-      for (const key of mountTrafficKeys) counts[key] += more[key];
+      for (const key of mountTrafficKeys) counts[key] += more[key] ?? 0;
     }
   }
 

@@ -5,10 +5,18 @@
  * arrive.
  */
 import { hasCode, type WeirError } from "../lib/errors.ts";
+import { type ActivityCounters, thinned } from "./activity-counters.ts";
 import type { MasterConnection } from "./leader-discovery/master-connection.ts";
 import { masterApi } from "./protocol/master-api.ts";
 import { MountCounters } from "./mount-counters.ts";
-import { type Traffic, trafficKeys, trafficOf, type TrafficReport } from "./protocol/traffic.ts";
+import { maxReportedSamples } from "./protocol/types/activity.ts";
+import {
+  requestKinds,
+  type Traffic,
+  trafficKeys,
+  trafficOf,
+  type TrafficReport,
+} from "./protocol/traffic.ts";
 
 /** Timeout for sending a report. It is short because closing a client waits for its last report. */
 export const reportDeadlineMs = 1000;
@@ -31,21 +39,30 @@ export class TrafficReporter {
 
   /**
    * Creates a reporter that sends to the masters. It sends nothing for intervals without traffic.
-   * Each report resets the counters in `byMount`.
+   * Each report resets the counters in `byMount` and `byFile`.
    */
   static to(
     masters: MasterConnection,
     byMount: readonly MountCounters[],
     totals: () => Partial<Traffic>,
+    byFile: readonly ActivityCounters[] = [],
   ): TrafficReporter {
     const unsent = new MountCounters();
     let last: Promise<unknown> | undefined;
     return new TrafficReporter(totals, async (report) => {
       for (const counters of byMount) unsent.add(counters.take());
       const mounts = unsent.take();
-      if (mounts.length === 0 && trafficKeys.every((key) => report.traffic[key] === 0)) return last;
+      const samples = byFile.flatMap((counters) => counters.take());
+      const isIdle = trafficKeys.every((key) => report.traffic[key] === 0);
+      if (mounts.length + samples.length === 0 && isIdle) return last;
+      const activity = samples.length === 0 ? undefined : thinned(samples, maxReportedSamples);
       const limits = { deadlineMs: reportDeadlineMs, idempotent: false, failsFast: true };
-      const sent = masters.call(masterApi.reportTraffic, { ...report, mounts }, limits);
+      const send = (each: TrafficReport) => masters.call(masterApi.reportTraffic, each, limits);
+      const whole = { ...report, mounts, activity };
+      const sent = send(whole).catch((error: unknown) => {
+        if (!hasCode(error, "NotSupported")) throw error;
+        return send(inFormat17(whole));
+      });
       return (last = sent.catch((error: unknown) => {
         const isLost = (error as WeirError).outcome === "notApplied";
         if (isLost && hasCode(error, "Unavailable", "DeadlineExceeded", "Busy")) unsent.add(mounts);
@@ -75,4 +92,11 @@ export class TrafficReporter {
     [this.#reported, this.#reportedAtMs] = [totals, nowMs];
     await this.#send({ traffic, spanMs }).catch(() => undefined);
   }
+}
+
+/** Omits what a master refuses until it is upgraded. */
+function inFormat17(report: TrafficReport): TrafficReport {
+  const unset = Object.fromEntries(requestKinds.map((kind) => [`${kind}Requests`, undefined]));
+  const mounts = report.mounts?.map((counts) => ({ ...counts, ...unset }));
+  return { ...report, mounts, activity: undefined };
 }

@@ -196,6 +196,12 @@ function signer(secret: ClusterSecret, purpose: string) {
 const tokenSigner = oncePerSecret((secret) => signer(secret, "weir block tokens"));
 const extensionSigner = oncePerSecret((secret) => signer(secret, "weir block token extensions"));
 
+/** Returns the user in a token's `owner`. A certificate's own tokens name none. */
+export function uidOfOwner(owner: string): number | undefined {
+  const uid = /[/:](\d+)$/.exec(owner)?.[1];
+  return uid === undefined ? undefined : Number(uid);
+}
+
 function extensionKeyOf(secret: ClusterSecret, owner: string, expiresAtMs: number): ExtensionKey {
   const key = extensionSigner(secret)(encode(extensionClaims, { owner, expiresAtMs }));
   return { expiresAtMs, key };

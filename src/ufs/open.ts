@@ -35,6 +35,7 @@ import { openWebHdfs } from "./webhdfs/webhdfs.ts";
 import { mountRefusal } from "./errors.ts";
 import type { HostBoundary } from "./local/boundary.ts";
 import { rateLimitOptions, validateRateLimits } from "../lib/ufs-rate-limits.ts";
+import type { OnRequest } from "./request-kinds.ts";
 
 const objectStoreOptions = [
   "attributes",
@@ -100,7 +101,7 @@ interface OpenOptions {
   /** Receives the dates of an object store's responses. */
   readonly storeClock?: StoreClock | undefined;
   /** Called for each request to a server, including retries. */
-  readonly onRequest?: (() => void) | undefined;
+  readonly onRequest?: OnRequest | undefined;
   /** Restricts which host directories a `file://` UFS may use. Default: no restriction. */
   readonly boundary?: HostBoundary | undefined;
   /** The disks on which a `file://` UFS must be. Those of other URIs are ignored. */

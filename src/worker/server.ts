@@ -368,12 +368,14 @@ export async function startWorker(
     // Pods lack namespaces by design, so `weir doctor` has nothing to suggest there.
     ...("KUBERNETES_SERVICE_HOST" in process.env ? {} : { mountPointProblem }),
   });
-  const traffic = TrafficReporter.to(masters, [loader.byMount, executor.byMount], () => ({
+  const totals = () => ({
     readBytes: executor.jobInputBytes,
     missBytes: loader.missBytes,
     ufsReadBytes: loader.storeBytes,
     ufsWriteBytes: mounts.writtenBytes,
-  }));
+  });
+  const byMount = [loader.byMount, executor.byMount, mounts.byMount];
+  const traffic = TrafficReporter.to(masters, byMount, totals, [loader.byFile]);
 
   const pins = new Pins({
     blockStore,

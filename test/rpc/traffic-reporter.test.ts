@@ -1,9 +1,11 @@
 import assert from "node:assert/strict";
+import { formatNeededBy } from "../../src/lib/codec/additions.ts";
 import { WeirError } from "../../src/lib/errors.ts";
-import { rootMountId } from "../../src/lib/ids.ts";
+import { rootInodeId, rootMountId } from "../../src/lib/ids.ts";
+import { ActivityCounters } from "../../src/rpc/activity-counters.ts";
 import type { MasterConnection } from "../../src/rpc/leader-discovery/master-connection.ts";
 import { MountCounters } from "../../src/rpc/mount-counters.ts";
-import type { TrafficReport } from "../../src/rpc/protocol/traffic.ts";
+import { type TrafficReport, trafficReport } from "../../src/rpc/protocol/traffic.ts";
 import { TrafficReporter } from "../../src/rpc/traffic-reporter.ts";
 
 describe("TrafficReporter", () => {
@@ -28,4 +30,20 @@ describe("TrafficReporter", () => {
       assert.deepEqual(sent, expected);
     });
   }
+
+  it("repeats a report without the additions that a master of format 17 refuses", async () => {
+    const formats: number[] = [];
+    const call = (_method: unknown, report: TrafficReport) => {
+      formats.push(formatNeededBy(trafficReport, report));
+      return formats.at(-1) === 0
+        ? Promise.resolve({})
+        : Promise.reject(new WeirError("NotSupported", "Cannot"));
+    };
+    const [byMount, byFile] = [new MountCounters(), new ActivityCounters()];
+    byMount.of(rootMountId).readBytes += 5;
+    byFile.add("readBytes", 1, { inode: rootInodeId }, 5);
+    const masters = { call } as unknown as MasterConnection;
+    await TrafficReporter.to(masters, [byMount], () => ({}), [byFile]).close();
+    assert.deepEqual(formats, [18, 0]);
+  });
 });

@@ -15,7 +15,7 @@ const columns: Column<Row>[] = [
   { title: "Fetched", kind: "number", cell: (row) => formatBytes(row.fetchedBytes) },
   { title: "Bytes saved", kind: "number", cell: (row) => formatBytes(row.savedBytes) },
   { title: "Reads", kind: "number", cell: (row) => formatCount(row.readRequests) },
-  { title: "UFS requests", kind: "number", cell: (row) => formatCount(row.fetchRequests) },
+  { title: "UFS requests", kind: "number", cell: requestsOf },
   { title: "Requests saved", kind: "number", cell: (row) => formatCount(row.savedRequests) },
 ];
 const passthrough: Column<Row> = {
@@ -23,6 +23,13 @@ const passthrough: Column<Row> = {
   kind: "number",
   cell: (row) => formatBytes(row.passthroughBytes),
 };
+
+function requestsOf({ requests }: Row) {
+  const kinds = Object.entries(requests);
+  const details = kinds.map(([kind, count]) => `${formatCount(count)} ${kind.toUpperCase()}`);
+  const all = kinds.reduce((sum, [, count]) => sum + count, 0);
+  return <span title={details.join(", ")}>{formatCount(all)}</span>;
+}
 
 export function Savings() {
   const savings = useApi<CacheSavings>("/mounts/savings");

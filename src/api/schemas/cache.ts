@@ -40,3 +40,34 @@ export const cachedData = z.object({
     .describe("With `wait`: whether an exact and complete count has found that percentage"),
 });
 export type CachedData = z.infer<typeof cachedData>;
+
+const topRow = z.object({
+  readBytes: totalBytes.describe("A file that is opened with FUSE passthrough counts whole"),
+  writtenBytes: totalBytes,
+  missBytes: totalBytes.describe("Fetched from the UFS for readers"),
+  fetchRequests: totalBytes.describe("Read requests to the UFS, also for loads"),
+  occupiedBytes: totalBytes.describe("In the workers' tiers now. The user is the file's owner."),
+});
+export type TopRow = z.infer<typeof topRow>;
+
+/** Query of `GET /top` */
+export const topQuery = z.strictObject({
+  path: apiPath.default("/"),
+  depth: z.coerce.number().int().min(0).max(4096).default(2).describe("Levels below the path"),
+  windowMs: z.coerce.number().int().min(0).max(300_000).default(60_000),
+  limit: z.coerce.number().int().min(1).max(1000).default(10).describe("Rows of each list"),
+  sortBy: topRow.keyof().optional().describe("Default: a row's largest part of any total"),
+});
+
+/** `GET /top`. Where many files are in use, the figures are estimates from a sample. */
+export const top = z.object({
+  windowMs: count,
+  total: topRow,
+  users: z.array(topRow.extend({ uid: count.optional().describe("Absent if unknown or hidden") })),
+  paths: z.array(
+    topRow.extend({ path: shownPath.optional().describe("Absent for deleted files") }),
+  ),
+  allUsers: z.boolean().describe("False if one row stands for everybody but the caller"),
+  unresponsiveWorkers: z.array(count).describe("Workers that are missing from `occupiedBytes`"),
+});
+export type Top = z.infer<typeof top>;

@@ -49,10 +49,13 @@ export const cacheSavings = z.object({
     mount.pick({ id: true, path: true, uri: true }).extend({
       readBytes: z.number().describe("Persisted data that clients and jobs read"),
       fetchedBytes: z.number().describe("Fetched from the UFS, including read-ahead and load jobs"),
-      savedBytes: z.number().describe("readBytes minus fetchedBytes; can be negative"),
+      savedBytes: z.number().describe("readBytes minus fetchedBytes, or 0"),
       readRequests: z.number().describe("Sequential runs of reads"),
-      fetchRequests: z.number().describe("Read requests sent to the UFS"),
-      savedRequests: z.number().describe("readRequests minus fetchRequests; can be negative"),
+      fetchRequests: z.number().describe("Reads of file data from the UFS"),
+      requests: z
+        .record(z.enum(["get", "head", "list", "put", "delete"]), z.number())
+        .describe("All requests to the UFS, with retries. `put` includes copies and parts."),
+      savedRequests: z.number().describe("readRequests minus get, head and list, or 0"),
       passthroughBytes: z.number().describe("Files opened with FUSE passthrough; not in readBytes"),
     }),
   ),

@@ -114,7 +114,11 @@ async function fetchWindow(paths: Paths, window: Slot[]): Promise<Slot[]> {
     if (piece?.range.length === range.length) pieces.set(slot, piece);
   }
   await paths.inodes.transfers.read([...pieces.values()]);
-  for (const [slot, { content }] of pieces) slot.bytes = content;
+  for (const [slot, { content }] of pieces) {
+    slot.bytes = content;
+    const { status } = slot.item.file.layout!;
+    paths.inodes.traffic.byFile.add("readBytes", paths.owner.uid, status, content?.length ?? 0);
+  }
   const left = window.filter(({ range, bytes }) => range !== undefined && bytes === undefined);
   await pMap(left, (slot) => fetchAlone(paths, slot), { concurrency: readsAtOnce });
   return window;

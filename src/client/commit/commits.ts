@@ -190,8 +190,10 @@ export class Commits {
     return { status, writeId, token };
   }
 
-  #noteWritten({ data }: NewFile, { inode, version }: FileStatus): void {
-    this.#parts.traffic.writtenBytes += data.length;
+  #noteWritten({ data }: NewFile, status: FileStatus): void {
+    const { inode, version, uid } = status;
+    // One commit has the files of several users. A new file belongs to its writer.
+    this.#parts.traffic.countWrite(uid, status, data.length);
     this.#parts.versions.record(inode, { from: version - 1, to: version });
   }
 

@@ -64,6 +64,8 @@ export interface ReadSources extends TransferSources, RetryLimits {
   readonly prefetcher: Prefetcher | undefined;
   /** Called once half of a file has been read, to prefetch the files that follow. */
   readonly onHalfRead?: (layout: FileLayout) => void;
+  /** Counts the reads of this view's user, for the cluster statistics. */
+  readonly countRead?: (status: FileStatus, bytes: number) => void;
   readonly budget: ReadBudget;
   readonly paged?: PagedFiles;
   readonly models?: ModelLoads;
@@ -315,6 +317,7 @@ export class FileReader {
 
   /** Counts bytes read, and reports when they reach half of the file. */
   #countRead(bytes: number): void {
+    this.#sources.countRead?.(this.status, bytes);
     const half = this.status.size / 2;
     const wasHalfRead = this.#bytesRead >= half;
     this.#bytesRead += bytes;

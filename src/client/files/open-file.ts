@@ -51,7 +51,7 @@ export interface FileHost {
   /** Records a read, for atime. */
   onRead(status: FileStatus): void;
   /** Counts a write, for the cluster statistics. */
-  onWritten?(bytes: number): void;
+  onWritten?(status: FileStatus, bytes: number): void;
 }
 
 export class OpenFile implements FileHandle {
@@ -262,7 +262,7 @@ export class OpenFile implements FileHandle {
     try {
       const at = this.#options.append === true ? undefined : offset;
       await writer.write(at, data, loan, mayContinue);
-      this.#host.onWritten?.(data.length);
+      this.#host.onWritten?.(this.#reader.status, data.length);
     } catch (error) {
       // After a failed write the new content would be incomplete. Abort the whole overwrite, so
       // that it never replaces the old content in the UFS.

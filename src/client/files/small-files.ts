@@ -22,6 +22,7 @@ import type { Transfers, TransferSources } from "../read/transfers.ts";
 import { readAs } from "../read/layouts.ts";
 import { type FileHandle, minLocalFileBytes, type OpenOptions } from "../file-system.ts";
 import type { Grants } from "../data-sets/grants.ts";
+import type { ActivityCounters } from "../../rpc/activity-counters.ts";
 import { OpenPacks } from "./open-packs.ts";
 import type { Scans } from "../prefetch/data-set-scans.ts";
 import type { Copy, Snapshot } from "../data-sets/snapshot.ts";
@@ -35,10 +36,12 @@ interface Sources extends Omit<TransferSources, "blocks"> {
   readonly scans: Scans | undefined;
   readonly transfers: Transfers;
   readonly readType: ReadType;
+  readonly byFile: ActivityCounters;
 }
 
 /** The user's means to open a file. */
 interface Opener {
+  readonly uid: number;
   readonly masters: MasterConnection;
   readonly open: (inode: InodeId, options: OpenOptions) => Promise<FileHandle>;
 }
@@ -214,6 +217,7 @@ export class SmallFile implements FileHandle {
     if (length < this.size && handles.has(this)) contents.set(this, content);
     // `Transfers` has counted the bytes of any other file.
     if (this.#isOwn) this.#all.countRead(this.opening, length, !this.#hasRead, content.from);
+    sources.byFile.add("readBytes", this.opening.user.uid, this.status, length);
     if (this.#hasRead) return length;
     this.#hasRead = true;
     // Even a reader of headers has the whole file fetched, so prefetching wastes nothing.

@@ -4,6 +4,8 @@ import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import type { InodeId } from "../../lib/ids.ts";
 import { isMemoryOnly } from "../../rpc/protocol/durability.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { FileStatus } from "../../rpc/protocol/namespace.ts";
+import { personOf } from "../caller.ts";
 import { chooseChain, type Candidate } from "../write/placement.ts";
 import { BlockFileOpener } from "../write/block-file-opener.ts";
 import type { InodeCommands } from "./inode-commands.ts";
@@ -43,6 +45,9 @@ export function makeFileHost(
 ): Omit<FileHost, "truncate" | "onClosed"> {
   const { layouts, workers, clock, operationTimeoutMs } = reads;
   const { outages } = options.masters;
+  const { uid } = personOf(options.caller, options.masters.credentials);
+  const countRead = (status: FileStatus, bytes: number) =>
+    traffic.byFile.add("readBytes", uid, status, bytes);
   /** Persists a file for fsync when no disk tier has space. Returns the persisted version. */
   const syncToUfs = async (
     inode: InodeId,
@@ -70,7 +75,7 @@ export function makeFileHost(
     return status.version;
   };
   return {
-    reads: { ...reads, layouts: inodes.layouts, outages },
+    reads: { ...reads, layouts: inodes.layouts, outages, countRead },
     writes,
     defaultWriteType: options.config.client.writeType,
     fetchStatus: (inode) => inodes.fetchStatus(inode),
@@ -85,7 +90,7 @@ export function makeFileHost(
     free: (inode) => inodes.freeIfPersisted(inode),
     onRead: (status) => inodes.wasRead(status),
     isSessionResumed: () => options.session.isResumed,
-    onWritten: (bytes) => void (traffic.writtenBytes += bytes),
+    onWritten: (status, bytes) => traffic.countWrite(uid, status, bytes),
   };
 }
 

@@ -1,7 +1,10 @@
-/** Tells how much of a tree is cached, and waits for a percentage. */
+/** Tells how much of a tree is cached, and who uses it. */
 import { raced, withTimeout } from "../../lib/abort.ts";
 import { sleep, systemClock } from "../../lib/clock.ts";
 import { WeirError } from "../../lib/errors.ts";
+import { isDataSetId } from "../../lib/ids.ts";
+import { masterApi } from "../../rpc/protocol/master-api.ts";
+import type { TopCounts } from "../../rpc/protocol/master/monitoring.ts";
 import { PathOperations } from "../paths.ts";
 import { type CacheSurvey, surveyCache } from "./cache-survey.ts";
 
@@ -21,6 +24,17 @@ export interface WaitOptions {
   readonly signal?: AbortSignal | undefined;
   /** Gets each result that does not end the wait. */
   readonly onSurvey?: (survey: CacheSurvey) => void;
+}
+
+export interface TopOptions {
+  /** The most names that a path has below the given one. Default: 2. */
+  readonly depth?: number | undefined;
+  /** Default: a minute. */
+  readonly windowMs?: number | undefined;
+  /** Default: 10. */
+  readonly limit?: number | undefined;
+  readonly sortBy?: keyof TopCounts | undefined;
+  readonly signal?: AbortSignal | undefined;
 }
 
 /** An estimate that is this many points short of the goal is worth an exact count. */
@@ -80,5 +94,22 @@ export class Cache extends PathOperations {
       throw error;
     });
     return { ...last!, isReached };
+  }
+
+  /** Returns `masterApi.top` with absolute paths. @throws WeirError as `stat` */
+  async top(path: string, { signal, sortBy, ...options }: TopOptions = {}) {
+    const { depth = 2, windowMs = 60_000, limit = 10 } = options;
+    const { inode: directory } = await this.paths.stat(path);
+    if (isDataSetId(directory)) {
+      const reason = "a data set is counted as a whole, so name its root";
+      throw new WeirError("InvalidArgument", `Cannot show the activity in "${path}": ${reason}`);
+    }
+    const request = { directory, depth, windowMs, limit, sortBy };
+    const found = await this.paths.read(masterApi.top, request, signal);
+    const above = path.replace(/\/+$/, "");
+    const absolute = (below: string | undefined) =>
+      below === undefined ? undefined : above + below || "/";
+    const paths = found.paths.map((row) => ({ ...row, path: absolute(row.path) }));
+    return { ...found, windowMs, paths };
   }
 }

@@ -20,6 +20,7 @@ import type { Logger } from "../../lib/logger.ts";
 import { policies, type RetryPolicy } from "../../lib/retry/policies.ts";
 import { Retry } from "../../lib/retry/retry.ts";
 import { Slots } from "../../lib/slots.ts";
+import type { ActivityCounters } from "../../rpc/activity-counters.ts";
 import type { MasterConnection } from "../../rpc/leader-discovery/master-connection.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Transfers } from "../read/transfers.ts";
@@ -55,6 +56,7 @@ export interface FetchQueueOptions {
   readonly pages: LocatedPages;
   readonly transfers: Transfers;
   readonly budget: ReadBudget;
+  readonly byFile?: ActivityCounters;
   readonly config: Config;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -158,10 +160,15 @@ export class FetchQueue {
   onUsed(inode: InodeId): boolean {
     const file = this.unread.get(inode);
     if (file === undefined) return false;
-    if (file.isMiss) this.missBytes += file.size;
+    if (file.isMiss) this.#countMiss(inode, file.size);
     file.isMiss = false;
     if (file.content?.bytes === undefined) this.unread.delete(inode);
     return true;
+  }
+
+  #countMiss(inode: InodeId, bytes: number): void {
+    this.missBytes += bytes;
+    this.#options.byFile?.add("missBytes", undefined, { inode }, bytes);
   }
 
   /** Queues a batch, and ignores its failure. */
@@ -185,7 +192,7 @@ export class FetchQueue {
     const response = await masters.call(masterApi.prefetch, request, limits);
     for (const { inode, size } of response.loaded) {
       const file = wasRead(inode) ? undefined : this.unread.add(inode, size, budgetBytes);
-      if (file === undefined) this.missBytes += size;
+      if (file === undefined) this.#countMiss(inode, size);
       else file.isMiss = true;
     }
     if (response.isDeclined && this.mayLoad) {

@@ -152,6 +152,7 @@ const methodRoles: Record<keyof typeof masterApi, Roles> = {
   reportTraffic: members,
   trafficHistory: members,
   mountTraffic: readers,
+  top: viewers,
   processInfo: admins,
   processCredentials: admins,
   processConfig: admins,

@@ -5,6 +5,7 @@ import { timeoutSignal } from "../../lib/clock.ts";
 import type { Monitor } from "../../metrics/monitor.ts";
 import type { Metrics, Reading } from "../../metrics/registry.ts";
 import { problemKinds } from "../../rpc/protocol/problems.ts";
+import type { Measure } from "../../rpc/protocol/types/activity.ts";
 import { type MasterParts, readBarrier } from "../handlers/context.ts";
 import { leaderProblems } from "../handlers/problems.ts";
 import { clusterOf, inodeCount, mountsOf, workersOf } from "../state/core/queries.ts";
@@ -60,11 +61,23 @@ function collectTraffic(metrics: Metrics, statistics: Statistics): void {
   metrics.collect("weir_cluster_ufs_read_bytes_total", () => statistics.totals.ufsReadBytes);
   metrics.collect("weir_cluster_ufs_written_bytes_total", () => statistics.totals.ufsWriteBytes);
   metrics.collect("weir_cluster_metadata_operations_total", () => statistics.totals.metadataOps);
-  const { mounts } = statistics;
+  const { mounts, activity } = statistics;
   metrics.collect("weir_cluster_mount_read_bytes_total", () => mounts.metric("readBytes"));
   metrics.collect("weir_cluster_mount_read_requests_total", () => mounts.metric("readRequests"));
   metrics.collect("weir_cluster_mount_fetched_bytes_total", () => mounts.metric("fetchedBytes"));
   metrics.collect("weir_cluster_mount_fetch_requests_total", () => mounts.metric("fetchRequests"));
+  metrics.collect("weir_cluster_mount_ufs_requests_total", () => mounts.requestMetric());
+  metrics.collect("weir_cluster_mount_written_bytes_total", () =>
+    activity.metric("mount", "writtenBytes"),
+  );
+  metrics.collect("weir_cluster_mount_miss_bytes_total", () =>
+    activity.metric("mount", "missBytes"),
+  );
+  const ofShares = (measure: Measure) => () => activity.metric("share", measure);
+  metrics.collect("weir_cluster_share_read_bytes_total", ofShares("readBytes"));
+  metrics.collect("weir_cluster_share_written_bytes_total", ofShares("writtenBytes"));
+  metrics.collect("weir_cluster_share_miss_bytes_total", ofShares("missBytes"));
+  metrics.collect("weir_cluster_share_fetch_requests_total", ofShares("fetchRequests"));
   metrics.collect("weir_cluster_mount_passthrough_bytes_total", () =>
     mounts.metric("passthroughBytes"),
   );

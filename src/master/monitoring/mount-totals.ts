@@ -7,6 +7,7 @@ import {
   type MountSums,
   type MountTraffic,
   mountTrafficKeys,
+  requestKinds,
 } from "../../rpc/protocol/traffic.ts";
 import { hasRole, ordinaryUserOf, type Principal } from "../../security/principal.ts";
 import type { StateReader } from "../metastore/types.ts";
@@ -27,14 +28,18 @@ export class MountTotals {
 
   /** Returns the part of a report that its sender can know. @throws WeirError `InvalidArgument` */
   permitted(reported: readonly MountTraffic[], principal: Principal): MountTraffic[] {
-    const isValid = (count: number) => count >= 0 && count <= maxReportedCount;
+    const isValid = (count = 0) => count >= 0 && count <= maxReportedCount;
     if (!reported.every((counts) => mountTrafficKeys.every((key) => isValid(counts[key])))) {
       throw new WeirError("InvalidArgument", "Cannot report traffic: a count is out of range");
     }
     const isServer = hasRole(principal, "master", "worker");
     return [...new Map(reported.map((counts) => [counts.mountId, counts])).values()]
       .filter(({ mountId }) => this.#isVisible(mountId, principal))
-      .map((counts) => (isServer ? counts : { ...counts, fetchedBytes: 0, fetchRequests: 0 }));
+      .map((counts) => {
+        const { mountId, readBytes, readRequests, passthroughBytes } = counts;
+        const own = { mountId, readBytes, readRequests, passthroughBytes };
+        return isServer ? counts : { ...own, fetchedBytes: 0, fetchRequests: 0 };
+      });
   }
 
   add(reported: readonly MountTraffic[]): void {
@@ -64,6 +69,16 @@ export class MountTotals {
   /** Returns one of this process's counters by mount id. Scrapers must not learn paths. */
   metric(key: (typeof mountTrafficKeys)[number]): Record<string, number> {
     return Object.fromEntries(mountsOf(this.#reader).map(({ id }) => [id, this.#own.of(id)[key]]));
+  }
+
+  /** Returns this process's counts of UFS requests, by mount id and kind. */
+  requestMetric(): Record<string, number> {
+    const series = requestKinds.flatMap((kind) =>
+      Object.entries(this.metric(`${kind}Requests`)).map(
+        ([id, sum]) => [`${id},${kind}`, sum] as const,
+      ),
+    );
+    return Object.fromEntries(series);
   }
 
   #isVisible(id: MountId, principal: Principal): boolean {

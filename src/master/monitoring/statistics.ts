@@ -16,6 +16,7 @@ import { reportDeadlineMs, TrafficReporter } from "../../rpc/traffic-reporter.ts
 import type { RpcClient } from "../../rpc/tcp/client.ts";
 import type { RpcServer } from "../../rpc/tcp/server.ts";
 import type { CallOutcome } from "../../rpc/tcp/calls.ts";
+import { Activity } from "./activity.ts";
 import { MountTotals } from "./mount-totals.ts";
 import type { LeaderLink } from "../runtime/leader-link.ts";
 import { hasRole, type Principal } from "../../security/principal.ts";
@@ -70,6 +71,7 @@ export class Statistics {
   /** The sum of the reports that this process has received as the leader. */
   totals: Traffic = trafficOf(() => 0);
   readonly mounts: MountTotals;
+  readonly activity: Activity;
   readonly #parts: MasterParts;
   readonly #link: LeaderLink;
   readonly #history = new TrafficHistory();
@@ -87,6 +89,7 @@ export class Statistics {
     this.#parts = parts;
     this.#link = link;
     this.mounts = new MountTotals(parts.metastore, parts.clock.wallMs());
+    this.activity = new Activity(parts);
     this.#awakeAtMs = this.#busyAtMs = parts.clock.monotonicMs();
     this.#reporter = new TrafficReporter(
       () => ({ metadataOps: metadataOps() }),
@@ -102,7 +105,9 @@ export class Statistics {
   serve(server: RpcServer): void {
     server.handle(masterApi.reportTraffic, async (report, { principal, signal }) => {
       const mounts = this.mounts.permitted(report.mounts ?? [], principal);
-      await this.#add({ ...report, traffic: permitted(report.traffic, principal), mounts }, signal);
+      const activity = report.activity && this.activity.permitted(report.activity, principal);
+      const traffic = permitted(report.traffic, principal);
+      await this.#add({ ...report, traffic, mounts, activity }, signal);
       return {};
     });
     server.handle(masterApi.trafficHistory, async ({ afterMs }, { principal, signal }) => {
@@ -126,6 +131,7 @@ export class Statistics {
     if (own.spanMs > stallMs) this.#resumedAtMs = this.#awakeAtMs;
     this.#history.prune(this.#parts.clock.wallMs());
     this.mounts.prune();
+    this.activity.prune();
     const isLeader = this.#parts.leading() !== undefined;
     // The leader records its report even with no traffic, so that an idle cluster has samples too.
     if (isLeader || own.traffic.metadataOps > 0) await this.#add(own);
@@ -165,6 +171,7 @@ export class Statistics {
       this.#history.add(report, clock.wallMs(), this.unpersistedBytes);
     }
     this.mounts.add(report.mounts ?? []);
+    this.activity.add(report.activity ?? []);
     this.totals = trafficOf((key) => this.totals[key] + report.traffic[key]);
   }
 

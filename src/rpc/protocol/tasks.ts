@@ -269,6 +269,8 @@ export const task = union({
   findCached: {
     taskId: unsigned(),
     objects: list(struct({ inode: inodeId, writeId, from: unsigned(), to: unsigned() })),
+    /** Also asks for a sample of all that the worker stores, of at most this many inodes. */
+    maxSamples: fieldSince(18, unsigned()),
   },
   /** Counts the cached data of these block files as just loaded, so that it is evicted last. */
   refreshBlockFiles: { taskId: unsigned(), blockFiles: list(blockFileId) },

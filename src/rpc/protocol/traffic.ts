@@ -1,6 +1,8 @@
 /** The messages from which the leader builds cluster-wide statistics. */
+import { fieldSince } from "../../lib/codec/additions.ts";
 import { float, type Infer, struct, unsigned, appended, list } from "../../lib/codec/schema.ts";
 import { mountId } from "./ids.ts";
+import { activitySample } from "./types/activity.ts";
 
 const counts = {
   /** Bytes that clients read, including `shortCircuitBytes`. */
@@ -41,7 +43,14 @@ const mountCounts = {
   /** Bytes that workers fetched from the UFS, including read-ahead and load jobs. */
   fetchedBytes: float,
   fetchRequests: float,
+  /** All requests to the UFS, with retries, by their kind (ufs/requests.ts). */
+  getRequests: fieldSince(18, float),
+  headRequests: fieldSince(18, float),
+  listRequests: fieldSince(18, float),
+  putRequests: fieldSince(18, float),
+  deleteRequests: fieldSince(18, float),
 };
+export const requestKinds = ["get", "head", "list", "put", "delete"] as const;
 export const mountTrafficKeys = Object.keys(mountCounts) as (keyof typeof mountCounts)[];
 
 const mountTraffic = struct({ mountId, ...mountCounts });
@@ -58,5 +67,6 @@ export const trafficReport = struct({
   traffic,
   spanMs: unsigned(),
   mounts: appended(list(mountTraffic)),
+  activity: fieldSince(18, list(activitySample)),
 });
 export type TrafficReport = Infer<typeof trafficReport>;

@@ -15,6 +15,7 @@ import { bulkPolicy } from "./bulk-policy.ts";
 import { Container } from "./container.ts";
 import { requireFlatAccount } from "./data-lake.ts";
 import { defaultCredential, proxyOptions } from "./identity.ts";
+import { kindOfRequest, type OnRequest } from "../request-kinds.ts";
 
 /** A transfer fails after its connection has been silent for this long. */
 const silenceMs = 60_000;
@@ -25,7 +26,7 @@ interface Surroundings {
   readonly warn?: Warn;
   readonly hiddenKey?: HiddenKey | undefined;
   readonly storeClock?: StoreClock | undefined;
-  readonly onRequest?: (() => void) | undefined;
+  readonly onRequest?: OnRequest | undefined;
   readonly isTrial?: boolean | undefined;
 }
 
@@ -63,12 +64,12 @@ export async function openAzure(
     agent.destroy();
     bulk.close();
   };
-  const observe = () => {
-    onRequest?.();
+  const observe = (method: string, query: string) => {
+    onRequest?.(kindOfRequest(method, query));
     return storeClock?.measure();
   };
   onEachRequest(agent, (request) => {
-    const onResponse = observe();
+    const onResponse = observe(request.method, request.path.split("?")[1] ?? "");
     request.once("response", ({ headers }) => request.destroyed || onResponse?.(headers));
   });
 

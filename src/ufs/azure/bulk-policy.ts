@@ -17,7 +17,10 @@ export function downloadInBulk(attempt: AbortSignal, take: (body: BulkBody) => v
 /** @param onRequest Called for each request. Its result gets the headers of the response. */
 export async function bulkPolicy(
   bulk: BulkClient,
-  onRequest: () => ((headers: Record<string, string>) => void) | undefined,
+  onRequest: (
+    method: string,
+    query: string,
+  ) => ((headers: Record<string, string>) => void) | undefined,
 ): Promise<PipelinePolicy> {
   const { createHttpHeaders } = await import("@azure/core-rest-pipeline");
   return {
@@ -28,7 +31,7 @@ export async function bulkPolicy(
       if (take === undefined && !isForThread(content)) return next(request);
       const { origin, pathname, search } = new URL(url);
       const sent = { method, origin, path: pathname + search, headers: request.headers.toJSON() };
-      const onResponse = onRequest();
+      const onResponse = onRequest(method, search.slice(1));
       const { statusCode, headers, body } = await bulk.send(
         { ...sent, body: isForThread(content) ? [content] : [] },
         abortSignal as AbortSignal | undefined,

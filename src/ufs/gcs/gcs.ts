@@ -12,6 +12,7 @@ import type { UnderFileSystem, Warn } from "../types.ts";
 import { JsonApi } from "./api.ts";
 import { GcsBucket } from "./bucket.ts";
 import { authorizerFor } from "./credentials.ts";
+import type { OnRequest } from "../request-kinds.ts";
 
 /** Opens the UFS without contacting it. @throws WeirError `InvalidArgument` for bad options */
 export async function openGcs(
@@ -20,7 +21,7 @@ export async function openGcs(
   warn: Warn = () => undefined,
   hiddenKey?: HiddenKey,
   storeClock?: StoreClock,
-  onRequest?: () => void,
+  onRequest?: OnRequest,
 ): Promise<UnderFileSystem> {
   const uri = prefix === "" ? `gs://${bucket}` : `gs://${bucket}/${prefix}`;
   const refuse = mountRefusal(uri);

@@ -14,6 +14,7 @@ import { Retries } from "../resilience/retries.ts";
 import { BulkClient } from "../transfers/bulk-client.ts";
 import { slicesOf } from "../transfers/exchange.ts";
 import { isForThread } from "../transfers/movers.ts";
+import { kindOfRequest, type OnRequest } from "../request-kinds.ts";
 
 export interface HttpRequest {
   readonly method: "GET" | "HEAD" | "PUT" | "POST" | "PATCH" | "DELETE";
@@ -52,7 +53,7 @@ const sliceBytes = 128 * 1024;
 
 export class HttpClient {
   /** Called for each request, including retries and redirects. */
-  onRequest: (() => void) | undefined;
+  onRequest: OnRequest | undefined;
   readonly #agent: Dispatcher;
   readonly #bulk: BulkClient;
   readonly #credentials: Credentials | undefined;
@@ -94,7 +95,7 @@ export class HttpClient {
     const { signal } = request;
     try {
       signal?.throwIfAborted();
-      this.onRequest?.();
+      this.onRequest?.(kindOfRequest(request.method, request.url.search.slice(1)));
       const { statusCode: status, headers, body } = await this.#dispatch(request);
       const response = { status, headers, body };
       if (request.bufferedBytes === undefined) return response;
@@ -148,7 +149,7 @@ export class HttpClient {
     source: AsyncIterable<Uint8Array>,
     operation: string,
   ): Promise<HttpResponse> {
-    this.onRequest?.();
+    this.onRequest?.("put");
     const request = { method: "PUT", origin: url.origin, path: url.pathname + url.search, headers };
     try {
       const { statusCode: status, ...response } = await this.#bulk.stream(request, source, signal);

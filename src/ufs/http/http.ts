@@ -36,6 +36,7 @@ import {
   type UfsStat,
   defaultDirectory,
 } from "../entries.ts";
+import type { OnRequest } from "../request-kinds.ts";
 
 /** Size limit for a listing page or index file, which is held in memory. */
 const maxListingBytes = 64 * 1024 ** 2;
@@ -47,7 +48,7 @@ export async function openHttp(
   uri: string,
   url: URL,
   options: Readonly<Record<string, string>>,
-  onRequest?: () => void,
+  onRequest?: OnRequest,
 ): Promise<UnderFileSystem> {
   const { user, password, token, index, caFile } = options;
   const refuse = mountRefusal(uri);

@@ -18,12 +18,13 @@ import { Downloads } from "./downloads.ts";
 import { CommitListing } from "./listing.ts";
 import { Repository } from "./repository.ts";
 import { selectionOf } from "./selection.ts";
+import type { OnRequest } from "../request-kinds.ts";
 
 interface HubTarget {
   readonly uri: string;
   readonly options: Readonly<Record<string, string>>;
   readonly isTrial?: boolean | undefined;
-  readonly onRequest?: (() => void) | undefined;
+  readonly onRequest?: OnRequest | undefined;
 }
 
 /** Opens the UFS without contacting it. @throws WeirError `InvalidArgument` for bad options */

@@ -24,12 +24,13 @@ import { regionOf } from "./region.ts";
 import { ControlledHandler, controlRequests } from "./requests.ts";
 import { serverUrl } from "./role-options.ts";
 import { httpStatusOf, mountRefusal } from "../errors.ts";
+import type { OnRequest } from "../request-kinds.ts";
 
 interface ClientSettings {
   readonly bucketOptions?: BucketOptions;
   readonly isTrial?: boolean | undefined;
   /** Called for each request, including retries. */
-  readonly onRequest?: (() => void) | undefined;
+  readonly onRequest?: OnRequest | undefined;
 }
 
 /**

@@ -17,6 +17,7 @@ import { keepAliveMs } from "../transfers/agents.ts";
 import { type BulkClient, maxSockets } from "../transfers/bulk-client.ts";
 import { connectionTimeoutMs, idleTimeoutMs } from "./connections.ts";
 import { controlOf, type ResponseBody } from "./requests.ts";
+import type { OnRequest } from "../request-kinds.ts";
 
 type HeaderValues = Record<string, string>;
 type Signer = Awaited<ReturnType<NonNullable<S3Client["config"]["signer"]>>>;
@@ -50,7 +51,7 @@ const maxErrorBytes = 64 * 1024;
 export function sendGetsDirectly(
   client: S3Client,
   { ca, bulk }: { ca: string[] | undefined; bulk: BulkClient },
-  onRequest?: () => void,
+  onRequest?: OnRequest,
 ) {
   let template: Template | undefined;
   let pool: Promise<Dispatcher> | undefined;
@@ -99,7 +100,7 @@ export function sendGetsDirectly(
       const request = { method: "GET", origin, ...(await signed(template, input, client)) };
       const dispatcher = control.isBulk === true ? undefined : await (pool ??= createPool());
       abortSignal?.throwIfAborted();
-      onRequest?.();
+      onRequest?.("get");
       const limits = { maxBytes: Math.max(directBytes, maxErrorBytes), abortSignal };
       const response = await (dispatcher === undefined
         ? bulk.send(request, abortSignal).catch(() => undefined)

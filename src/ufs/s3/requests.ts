@@ -14,6 +14,7 @@ import { linkAbort } from "../../lib/abort.ts";
 import { WeirError } from "../../lib/errors.ts";
 import type { BulkClient } from "../transfers/bulk-client.ts";
 import { isForThread } from "../transfers/movers.ts";
+import { kindOfRequest, type OnRequest } from "../request-kinds.ts";
 
 /** A short response is held in memory, so this bounds the memory if a server ignores a range. */
 const maxShortBytes = 64 * 1024 ** 2;
@@ -80,7 +81,7 @@ export function controlOf(input: object): RequestControl {
  * Makes the client obey `controlled`. Call it before adding other middleware.
  * @param onRequest Called for each attempt of any request
  */
-export function controlRequests(client: S3Client, onRequest?: () => void): void {
+export function controlRequests(client: S3Client, onRequest?: OnRequest): void {
   client.middlewareStack.add(
     (next) => (args) => {
       const input = args.input as ControlledInput;
@@ -106,7 +107,9 @@ export function controlRequests(client: S3Client, onRequest?: () => void): void 
       control.abortSignal?.throwIfAborted();
       control.beforeAttempt?.();
       controls.set(args.request as object, control);
-      if (control.firstResponse === undefined) onRequest?.();
+      const { method, query = {} } = args.request as { method: string; query?: object };
+      if (control.firstResponse === undefined)
+        onRequest?.(kindOfRequest(method, Object.keys(query).join("&")));
       const result = await next(args);
       const { headers } = result.response as { headers: Record<string, string> };
       const dateMs = Date.parse(headers["date"] ?? "");

@@ -11,6 +11,7 @@ import { clientOf } from "./client.ts";
 import { measureClock } from "./middleware.ts";
 import { bucketOptionsOf, refuseDirectoryBucket } from "./options.ts";
 import { SeaweedAwareBucket } from "./seaweedfs.ts";
+import type { OnRequest } from "../request-kinds.ts";
 
 /**
  * Opens the UFS. Contacts a server only for the trial of a role or of an as-of mount.
@@ -32,7 +33,7 @@ export async function openS3(
     isTrial?: boolean | undefined;
     hiddenKey?: HiddenKey | undefined;
     storeClock?: StoreClock | undefined;
-    onRequest?: (() => void) | undefined;
+    onRequest?: OnRequest | undefined;
   } = {},
 ): Promise<UnderFileSystem> {
   const uri = prefix === "" ? `s3://${bucket}` : `s3://${bucket}/${prefix}`;

@@ -70,6 +70,7 @@ import { entriesAfter } from "./listing.ts";
 import { nameOf, partOf } from "./names.ts";
 import { sweepDirectory } from "./sweep.ts";
 import { fingerprintOf, fingerprintIfAny, HdfsAttributes } from "./attributes.ts";
+import type { OnRequest } from "../request-kinds.ts";
 
 const writePrefix = `${temporaryPrefix}write-`;
 
@@ -80,7 +81,7 @@ export async function openWebHdfs(
   {
     options,
     onRequest,
-  }: { options: Readonly<Record<string, string>>; onRequest?: (() => void) | undefined },
+  }: { options: Readonly<Record<string, string>>; onRequest?: OnRequest | undefined },
 ): Promise<UnderFileSystem> {
   const { user, delegation, caFile } = options;
   const refuse = mountRefusal(uri);

@@ -30,6 +30,7 @@ import {
   type BlockTokens,
   grantFor,
   allowsCreate,
+  uidOfOwner,
 } from "../../security/block-tokens.ts";
 import type { AuditLog } from "../../security/audit-log.ts";
 
@@ -81,8 +82,8 @@ export class BlockGuard implements BlockService {
   userOf(token: BlockToken | undefined): BlockUser | undefined {
     if (token === undefined || !this.#options.tokens.isAuthentic(token)) return unknownUser;
     if (token.owner === "") return undefined;
-    const [, separator, uid = "0"] = /([/:])(\d+)$/.exec(token.owner) ?? [];
-    return { name: uid, isTrusted: separator !== "/" };
+    const uid = uidOfOwner(token.owner) ?? 0;
+    return { name: `${uid}`, isTrusted: !token.owner.endsWith(`/${uid}`) };
   }
 
   async *read<S extends Sent = never>(

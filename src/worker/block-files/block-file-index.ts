@@ -279,6 +279,26 @@ export class BlockFileIndex {
     }
   }
 
+  /**
+   * Yields the sizes of the block files, in turns. Idle records are small, and slow to load. So at most
+   * `maxRecords` of them are drawn at random, and scaled to stand for the others.
+   */
+  async *sizes(maxRecords: number): AsyncGenerator<{ inode: InodeId; bytes: number }[], void> {
+    const end = this.#ids.rowCount;
+    const stride = Math.max(1, end / maxRecords);
+    for (let from = 0; from < end; from += perTurn) {
+      const found: { inode: InodeId; bytes: number }[] = [];
+      for (let row = from; row < Math.min(end, from + perTurn); row++) {
+        const home = this.#homes.get(row);
+        const weight = home instanceof BlockFile ? 1 : stride;
+        if (home === undefined || Math.random() * weight >= 1) continue;
+        found.push({ inode: this.#ids.inodeAt(row), bytes: weight * this.at(row)!.bytes });
+      }
+      yield found;
+      await ownLoopIteration();
+    }
+  }
+
   /** Like `summaries`, but yields the objects of the block files that match. */
   async *inTurns(
     matches: (summary: Summary) => boolean,

@@ -5,6 +5,7 @@
 import type { Clock } from "../../lib/clock.ts";
 import { WeirError, hasCode } from "../../lib/errors.ts";
 import { type MountId, rootMountId } from "../../lib/ids.ts";
+import { MountCounters } from "../../rpc/mount-counters.ts";
 import type { MountTarget } from "../../rpc/protocol/tasks.ts";
 import type { WrongClock } from "../../rpc/protocol/worker/task-results.ts";
 import type { UnhealthyMount } from "../../rpc/protocol/worker/heartbeats.ts";
@@ -17,6 +18,7 @@ import {
 import { noteRequest } from "../../ufs/resilience/progress.ts";
 import { StoreClock } from "../../ufs/object-store/clock.ts";
 import type { HiddenKey } from "../../ufs/object-store/encrypting-store.ts";
+import { countedView, type OnRequest } from "../../ufs/request-kinds.ts";
 import { timedView, type UfsObserver } from "../../ufs/timed.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
 import { UnionFileSystem } from "../../ufs/union/union.ts";
@@ -41,7 +43,7 @@ export interface UfsMountsOptions {
     target: UfsTarget,
     hiddenKey: HiddenKey,
     storeClock: StoreClock,
-    onRequest: () => void,
+    onRequest: OnRequest,
   ) => Promise<UnderFileSystem>;
   readonly clock: Clock;
   readonly throttles: Throttles;
@@ -80,6 +82,8 @@ interface Mounted {
 export class UfsMounts {
   /** Bytes uploaded since the start, including those of failed attempts. */
   writtenBytes = 0;
+  /** The requests that are not reported yet. */
+  readonly byMount = new MountCounters();
   readonly #options: UfsMountsOptions;
   readonly #mounted = new Map<MountId, Mounted>();
   #hiddenKey: string | undefined;
@@ -189,7 +193,7 @@ export class UfsMounts {
     const guards = layers.map((layer) => ({
       layer: layer.name,
       ...this.#guard(
-        { ...layer, disks, isTrial, readOnly: readOnly || layer.readOnly },
+        { ...layer, id: target.id, disks, isTrial, readOnly: readOnly || layer.readOnly },
         throttleOf(layer.name),
         limits,
       ),
@@ -203,12 +207,19 @@ export class UfsMounts {
     return { views: viewsBy(unionOf), guards };
   }
 
-  #guard(target: UfsTarget, throttle: Throttle, limits: Partial<GuardLimits> | undefined) {
+  #guard(
+    target: UfsTarget & Pick<MountTarget, "id">,
+    throttle: Throttle,
+    limits: Partial<GuardLimits> | undefined,
+  ) {
     const { open, clock, localInFlight, observe } = this.#options;
     const { uri, readOnly } = target;
-    const inFlight = capabilitiesOf(target).usesSystemCalls ? localInFlight : remoteInFlight;
+    const { usesSystemCalls } = capabilitiesOf(target);
+    const inFlight = usesSystemCalls ? localInFlight : remoteInFlight;
     const storeClock = new StoreClock();
-    const onRequest = () => {
+    const count: OnRequest = (kind) => void this.byMount.of(target.id)[`${kind}Requests`]++;
+    const onRequest: OnRequest = (kind) => {
+      count(kind);
       noteRequest();
       throttle.onRequest();
     };
@@ -220,7 +231,8 @@ export class UfsMounts {
       onWritten: (bytes: number) => void (this.writtenBytes += bytes),
       limits: { ...defaultLimits, inFlight, ...limits },
     });
-    const timed = observe === undefined ? guard : timedView(guard, observe);
+    const counted = usesSystemCalls ? countedView(guard, count) : guard;
+    const timed = observe === undefined ? counted : timedView(counted, observe);
     const viewOf = (view: View) => throttledView(timed, throttle, view);
     return { guard, storeClock, viewOf };
   }

@@ -1,7 +1,11 @@
 /** The tasks that find and drop stored data. */
 import { pageBytes, stripeBytes, stripesIn, stripeStart } from "../../blocks/pages.ts";
 import { waitAtMost } from "../../lib/clock.ts";
+import { sample } from "../../lib/collections/sampling.ts";
 import { ownLoopIteration } from "../../lib/event-loop.ts";
+import { addCount } from "../../lib/collections/counts.ts";
+import type { InodeId } from "../../lib/ids.ts";
+import type { StoredSample } from "../../rpc/protocol/types/activity.ts";
 import { maxPassthroughBytes } from "../../rpc/protocol/bulk-reads.ts";
 import type { CachedData, TaskResult } from "../../rpc/protocol/worker/task-results.ts";
 import type { Task } from "../../rpc/protocol/tasks.ts";
@@ -16,7 +20,7 @@ const carryOverWaitMs = 500;
 
 /** Answers from the index alone, so that a hung disk does not delay the leader. */
 export async function findCached(
-  { taskId, objects }: Extract<Task, { kind: "findCached" }>,
+  { taskId, objects, maxSamples }: Extract<Task, { kind: "findCached" }>,
   blockStore: BlockStore,
 ): Promise<TaskResult> {
   const { carryOvers } = blockStore;
@@ -45,7 +49,25 @@ export async function findCached(
     if (ranges.length + stripes.size > 0)
       found.push({ index, ranges, stripes: [...stripes.values()], ...markOf(whole ?? filling) });
   }
-  return { kind: "cached", taskId, found };
+  if (maxSamples === undefined) return { kind: "cached", taskId, found };
+  return { kind: "cached", taskId, found, samples: await sampleStored(blockStore, maxSamples) };
+}
+
+async function sampleStored({ index }: BlockStore, limit: number): Promise<StoredSample[]> {
+  const sizeOf = ({ bytes }: StoredSample) => bytes;
+  const thinned = (all: readonly StoredSample[]) => {
+    const merged = new Map<InodeId, number>();
+    for (const { inode, bytes } of all) addCount(merged, inode, bytes);
+    const files = Array.from(merged, ([inode, bytes]) => ({ inode, bytes }));
+    const drawn = sample(files, limit, sizeOf, Math.random());
+    return drawn.map(([{ inode, bytes }, factor]) => ({ inode, bytes: bytes * factor }));
+  };
+  let samples: StoredSample[] = [];
+  for await (const batch of index.sizes(2 * limit)) {
+    samples.push(...batch);
+    if (samples.length > 4 * limit) samples = thinned(samples);
+  }
+  return thinned(samples);
 }
 
 function markOf(blockFile: BlockFile | undefined) {

@@ -94,6 +94,10 @@ export class BlockLoader {
     return this.#origins.ufs.byMount;
   }
 
+  get byFile(): UfsReads["byFile"] {
+    return this.#origins.ufs.byFile;
+  }
+
   /** Bytes read from a UFS because of cache misses, which excludes preloading. */
   get missBytes(): number {
     return this.#origins.ufs.missBytes;

@@ -1,13 +1,14 @@
 /** Describes a read of pages that the cache does not have. */
 import { type BlockRead, blockFileName } from "../../blocks/types.ts";
 import { WeirError } from "../../lib/errors.ts";
+import { uidOfOwner } from "../../security/block-tokens.ts";
 import type { ChunkMemory } from "../../ufs/types.ts";
 import type { MissReason } from "../storage/cache-uses.ts";
 import type { BlockStore } from "../storage/block-store.ts";
 import type { UfsTime } from "./ufs-time.ts";
 
 export type Range = Pick<BlockRead, "offset" | "length">;
-export type Block = Pick<BlockRead, "blockFile" | "blockIndex" | "blockLength" | "ufs">;
+export type Block = Pick<BlockRead, "blockFile" | "blockIndex" | "blockLength" | "ufs" | "token">;
 /** Reads a range of a block from other workers. The stream may end early. */
 export type Others = (
   range: Range,
@@ -36,6 +37,11 @@ export interface Miss extends Pick<BlockRead, "holders" | "isRedirected"> {
 
 export function isForwardable({ mayForward, isRedirected }: Miss): boolean {
   return mayForward === true || isRedirected === true;
+}
+
+/** Returns the user who has caused a miss, if the request tells. Only a worker may name another. */
+export function uidOfMiss({ token, ufs }: Block): number | undefined {
+  return token?.owner ? uidOfOwner(token.owner) : ufs?.uid;
 }
 
 export function noSpace({ blockFile, blockIndex }: Block): WeirError {

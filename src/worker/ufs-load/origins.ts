@@ -21,6 +21,7 @@ import {
   type Range,
   type Receiver,
   stripeKey,
+  uidOfMiss,
 } from "./miss.ts";
 import {
   NotPublic,
@@ -90,7 +91,8 @@ export class Origins {
     const { blockFile, blockIndex, blockLength } = block;
     const { mountId, path, fingerprint, blockOffset, wholeBytes } = source;
     const ufs = { mountId, path, fingerprint, blockOffset, wholeBytes };
-    const forward = { ufs, cache, purpose: forwardAs };
+    const uid = uidOfMiss(block);
+    const forward = { ufs: uid === undefined ? ufs : { ...ufs, uid }, cache, purpose: forwardAs };
     const mayBeRedirected = forwardAs === "copy" || miss.mayForward === true;
     const known = { blockFile, blockIndex, blockLength, holders: miss.holders, ufs };
     return ({ offset, length }, signal, receiver) => {
@@ -110,7 +112,8 @@ export class Origins {
   async *read(block: Block, range: Range, from: OriginRead): AsyncIterable<Uint8Array> {
     const { others, signal, into, ufsTime } = from;
     const { blockOffset } = from.source;
-    const source = { ...from.source, into: into && ((at: number) => into(at - blockOffset)) };
+    const memory = into && ((at: number) => into(at - blockOffset));
+    const source = { ...from.source, into: memory, uid: uidOfMiss(block) };
     const { inode } = block.blockFile;
     const key = stripeKey(this.#options.blockStore, block, range.offset);
     const hint = from.isHint === true ? undefined : this.hinted.take(key, range, ufsTime);

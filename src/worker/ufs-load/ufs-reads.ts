@@ -4,6 +4,7 @@ import { pageBytes } from "../../blocks/pages.ts";
 import type { UfsSource } from "../../blocks/types.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { InodeId, MountId } from "../../lib/ids.ts";
+import { ActivityCounters } from "../../rpc/activity-counters.ts";
 import { MountCounters } from "../../rpc/mount-counters.ts";
 import { unlinkedPath } from "../../lib/reserved-names.ts";
 import { isRefusal } from "../../lib/ufs-failures.ts";
@@ -35,6 +36,7 @@ export class UfsReads {
   missBytes = 0;
   /** The fetches that are not reported yet. */
   readonly byMount = new MountCounters();
+  readonly byFile = new ActivityCounters();
   readonly early: EarlyReads;
   readonly #options: UfsReadsOptions;
   readonly #refusals = new LRUCache<string, { ufs: UnderFileSystem; error: WeirError }>({
@@ -78,12 +80,20 @@ export class UfsReads {
     // These bytes join others that were cached earlier, so the file must not have changed at all.
     const version = { fingerprint, isExact: true, size };
     const options = { signal, buffered, onAttributes, priority, into, offset, length, ...version };
+    const file = { inode, mountId: source.mountId };
+    const countMiss = (bytes: number) => {
+      if (source.isPreload === true) return;
+      this.missBytes += bytes;
+      this.byFile.add("missBytes", source.uid, file, bytes);
+    };
     const start = await this.early.take(
       { ufs, mountId: source.mountId, path: source.path },
       options,
     );
     if (start !== undefined) {
-      if (source.isPreload !== true) this.missBytes += start.length;
+      // Several reads take their bytes from one early request, which begins at 0.
+      if (offset === 0) this.byFile.add("fetchRequests", source.uid, file, 1);
+      countMiss(start.length);
       yield start;
       const rest = { offset: offset + start.length, length: length - start.length };
       yield* this.read(inode, source, rest, signal);
@@ -94,11 +104,12 @@ export class UfsReads {
     for (let { path } = source; ;) {
       try {
         this.byMount.of(source.mountId).fetchRequests++;
+        this.byFile.add("fetchRequests", source.uid, file, 1);
         for await (const chunk of ufs.read(path, options)) {
           got += chunk.length;
           this.bytes += chunk.length;
           this.byMount.of(source.mountId).fetchedBytes += chunk.length;
-          if (source.isPreload !== true) this.missBytes += chunk.length;
+          countMiss(chunk.length);
           yield chunk;
         }
         break;

@@ -41,6 +41,8 @@ describe("Cache savings", function () {
     const settings = { options: bucket.mountOptions, readOnly: true };
     await local.mounts.add("/read", `s3://${bucket.add(set)}`, settings);
     await local.mounts.add("/loaded", `s3://${bucket.add(set)}`, { ...settings, shared: false });
+    // Before it is mounted, a bucket is checked.
+    bucket.takeCounts();
   });
 
   after(async () => {
@@ -66,31 +68,34 @@ describe("Cache savings", function () {
         await buffer(client.readFile(`/read/${keyOf(set, file)}`));
     }
     assert.ok(local.inodes.readBytes.local > 0);
-    const { bytes, get } = bucket.takeCounts();
+    const { bytes, get, head, list } = bucket.takeCounts();
+    assert.ok(head + list > 0);
     await shows("/read", {
       readBytes: 4 * setBytes,
       fetchedBytes: bytes,
       savedBytes: 4 * setBytes - bytes,
       readRequests: 4 * set.files,
       fetchRequests: get,
-      savedRequests: 4 * set.files - get,
+      requests: { get, head, list, put: 0, delete: 0 },
+      savedRequests: Math.max(0, 4 * set.files - get - head - list),
     });
   });
 
-  it("are negative after a load, and leave out copies between workers", async () => {
+  it("are not negative after a load, and leave out copies between workers", async () => {
     await weirJson(cluster.configPath, "fs", "load", "/loaded", "--replicas", "2");
-    const { bytes, get } = bucket.takeCounts();
+    const { bytes } = bucket.takeCounts();
     assert.equal(bytes, setBytes);
-    await shows("/loaded", { readBytes: 0, savedBytes: -bytes, savedRequests: -get });
+    await shows("/loaded", { readBytes: 0, fetchedBytes: bytes, savedBytes: 0, savedRequests: 0 });
     const { stdout } = await weir(cluster.configPath, "fs", "savings");
-    assert.match(stdout, /\/loaded +0 B +9.00 MB +-9.00 MB/);
+    assert.match(stdout, /\/loaded +0 B +9.00 MB +0 B/);
   });
 
   it("count the reads of written data only if the UFS has it", async () => {
     await local.writeFile("/scratch", Buffer.alloc(500), { writeType: "MUST_CACHE" });
     await local.writeFile("/stored", Buffer.alloc(70), { writeType: "CACHE_THROUGH" });
     for (const path of ["/scratch", "/stored"]) await buffer(remote.readFile(path));
-    await shows("/", { readBytes: 70, savedBytes: 70, savedRequests: 1 });
+    await shows("/", { readBytes: 70, savedBytes: 70, readRequests: 1 });
+    assert.ok((await savings()).mounts[0]!.requests.put > 0);
   });
 
   it("include the inputs of jobs", async () => {
@@ -112,7 +117,8 @@ describe("Cache savings", function () {
   it("are the same in the REST API and the metrics, and hide private mounts", async () => {
     const fetchAs = async (token?: string) =>
       (await (await gateway.fetch("/api/v1/mounts/savings", { token })).json()) as CacheSavings;
-    assert.deepEqual(await fetchAs(), await savings());
+    // The root UFS may still get requests.
+    assert.deepEqual((await fetchAs()).mounts.slice(1), (await savings()).mounts.slice(1));
     const { mounts } = await fetchAs((await configOfUser(cluster, { uid: 4321 })).security.token);
     assert.deepEqual(
       mounts.map(({ path }) => path),

@@ -2,6 +2,7 @@
 import type { CacheSavings } from "../../../api/schemas/mounts.ts";
 import { savingsOf } from "../../../api/storage.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
+import { requestKinds } from "../../../rpc/protocol/traffic.ts";
 import { type AddCommand, type CliContext, type CommonOptions, withClient } from "../../context.ts";
 import { countText, printResult, table } from "../../format/output.ts";
 import { printable } from "../../../lib/printable.ts";
@@ -10,10 +11,11 @@ const legend = `
 Columns:
   READ         Bytes of persisted data that clients and jobs read, without the kernel's page cache
   FETCHED      Bytes that workers fetched from the UFS, including read-ahead and load jobs
-  SAVED        READ minus FETCHED
+  SAVED        READ minus FETCHED, or 0
   READS        Sequential runs of reads. Without Weir, each takes at least one request
-  GETS         Read requests that workers sent to the UFS
-  GETS SAVED   READS minus GETS`;
+  GET … DELETE All requests to the UFS, also for listings, syncs and write-back, and with retries.
+               PUT includes copies and the parts of uploads. A local UFS counts calls.
+  READS SAVED  READS minus GET, HEAD and LIST, or 0`;
 
 export function registerSavings(command: AddCommand, context: CliContext): void {
   command("savings", "Show the UFS bytes and requests that the cache has saved", ["savings"])
@@ -30,7 +32,11 @@ function savingsText({ sinceMs, mounts }: CacheSavings): string {
     String(mount.id),
     mount.path,
     ...[mount.readBytes, mount.fetchedBytes, mount.savedBytes].map(bytesText),
-    ...[mount.readRequests, mount.fetchRequests, mount.savedRequests].map(countText),
+    ...[
+      mount.readRequests,
+      ...requestKinds.map((kind) => mount.requests[kind]),
+      mount.savedRequests,
+    ].map(countText),
   ]);
   const notes = mounts
     .filter(({ passthroughBytes }) => passthroughBytes > 0)
@@ -38,7 +44,8 @@ function savingsText({ sinceMs, mounts }: CacheSavings): string {
       ({ path, passthroughBytes }) =>
         `Not included: ${bytesText(passthroughBytes)} of files in ${path} that were opened with FUSE passthrough`,
     );
-  const titles = ["ID", "PATH", "READ", "FETCHED", "SAVED", "READS", "GETS", "GETS SAVED"];
+  const kinds = requestKinds.map((kind) => kind.toUpperCase());
+  const titles = ["ID", "PATH", "READ", "FETCHED", "SAVED", "READS", ...kinds, "READS SAVED"];
   return [
     table(titles, rows).trimEnd(),
     `Counted since ${new Date(sinceMs).toLocaleString("sv-SE")}`,

@@ -6,7 +6,7 @@ import type { InodeId } from "../../../lib/ids.ts";
 
 const kinds = ["lookup", "getattr", "getxattr", "open", "read", "flush", "release"] as const;
 const capacity = 2048;
-const fieldCount = 6;
+const fieldCount = 7;
 const [written, consumed] = [0, 1];
 
 export interface Answer {
@@ -18,6 +18,7 @@ export interface Answer {
   readonly size: number;
   readonly errno: number;
   readonly ms: number;
+  readonly uid: number;
 }
 
 export interface AnswerLogMemory {
@@ -44,10 +45,11 @@ export class AnswerLog {
     return this.length === capacity;
   }
 
-  add({ kind, node, handle, size, errno, ms }: Answer): void {
+  add({ kind, node, handle, size, errno, ms, uid }: Answer): void {
     const { counts, fields } = this.memory;
     let at = (counts[written]! & (capacity - 1)) * fieldCount;
-    for (const value of [kinds.indexOf(kind), node, handle, size, errno, ms]) fields[at++] = value;
+    for (const value of [kinds.indexOf(kind), node, handle, size, errno, ms, uid])
+      fields[at++] = value;
     Atomics.add(counts, written, 1);
   }
 
@@ -64,6 +66,7 @@ export class AnswerLog {
         size: fields[at + 3]!,
         errno: fields[at + 4]!,
         ms: fields[at + 5]!,
+        uid: fields[at + 6]!,
       });
     }
     Atomics.add(counts, consumed, length);

@@ -101,7 +101,7 @@ export class FastPath implements FastPathHooks {
     return handle >= firstGivenHandle ? this.handles.adopt(handle, node) : undefined;
   }
 
-  account({ kind, node, handle, size, errno, ms }: Answer): void {
+  account({ kind, node, handle, size, errno, ms, uid }: Answer): void {
     const { activity } = this.#mount;
     activity.fastRequests++;
     activity.count(kind, { ms, errno, size });
@@ -115,7 +115,9 @@ export class FastPath implements FastPathHooks {
       if (kept === undefined || row === undefined) return;
       const { table, opening } = kept;
       const { files, user } = opening;
+      const { mountId } = opening.snapshot.access.root;
       files.countRead(opening, size, isFirst);
+      files.sources.byFile.add("readBytes", uid, { inode: node, mountId }, size);
       if (!isFirst) return;
       files.openPacks.touch(table.blockFileOf(row));
       files.sources.scans?.onRead(user.masters, table.statusOf(row));

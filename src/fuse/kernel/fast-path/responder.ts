@@ -155,8 +155,15 @@ export class Responder {
     return this.#outlet.send([reply]);
   }
 
-  #log(kind: Answer["kind"], { node }: Header, handle: number, size: number, errno: number): void {
-    this.#outlet.log({ kind, node, handle, size, errno, ms: sharedNowMs() - this.#startedMs });
+  #log(
+    kind: Answer["kind"],
+    { node, uid }: Header,
+    handle: number,
+    size: number,
+    errno: number,
+  ): void {
+    const ms = sharedNowMs() - this.#startedMs;
+    this.#outlet.log({ kind, node, handle, size, errno, ms, uid });
   }
 }
 

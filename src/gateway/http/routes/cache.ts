@@ -1,5 +1,5 @@
-/** Routes that tell what is cached. */
-import { cachedDataOf } from "../../../api/cache.ts";
+/** Routes that tell what is cached, and who uses it. */
+import { cachedDataOf, topOf } from "../../../api/cache.ts";
 import { fromApiPath } from "../../../api/paths.ts";
 import * as schemas from "../../../api/schemas/cache.ts";
 import { WeirError } from "../../../lib/errors.ts";
@@ -24,5 +24,14 @@ export function cacheRoutes(api: Api): void {
         : client.cache.waitFor(path, { percent, timeoutMs, signal }));
       return cachedDataOf(path, survey);
     },
+  );
+
+  api.get(
+    "/top",
+    describeIn("cluster")("getTop", "Show the users and paths that use the cache the most", {
+      querystring: schemas.topQuery,
+      response: { 200: schemas.top },
+    }),
+    async ({ client, query }) => topOf(await client.cache.top(fromApiPath(query.path), query)),
   );
 }

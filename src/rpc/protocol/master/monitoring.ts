@@ -1,9 +1,36 @@
 /** The master's RPC methods that list processes and collect their statistics. */
-import { list, struct, unsigned, appended } from "../../../lib/codec/schema.ts";
+import {
+  appended,
+  boolean,
+  float,
+  type Infer,
+  list,
+  name,
+  optional,
+  struct,
+  unsigned,
+  word,
+} from "../../../lib/codec/schema.ts";
 import { method } from "../../tcp/method.ts";
+import { inodeId, workerId } from "../ids.ts";
 import { processEntry, registration, relayedCall, relayedResult } from "../process-api.ts";
 import { trafficReport, trafficSample, mountSums } from "../traffic.ts";
-import { appliedIndex, nothing } from "./fields.ts";
+import { measures } from "../types/activity.ts";
+import { appliedIndex, nothing, optionalCaller } from "./fields.ts";
+
+export const maxWindowMs = 300_000;
+export const maxTopRows = 1000;
+export const topKeys = [...measures, "occupiedBytes"] as const;
+
+const topFields = {
+  readBytes: float,
+  writtenBytes: float,
+  missBytes: float,
+  fetchRequests: float,
+  occupiedBytes: float,
+};
+const topCounts = struct(topFields);
+export type TopCounts = Infer<typeof topCounts>;
 
 export const monitoringMethods = {
   /**
@@ -37,4 +64,27 @@ export const monitoringMethods = {
   ),
   /** Returns the traffic of the mounts that the caller can reach. */
   mountTraffic: method("mountTraffic", nothing, mountSums),
+  /** Sums the recent activity and the stored bytes at and below `directory`, by user and by path. */
+  top: method(
+    "top",
+    struct({
+      directory: inodeId,
+      /** The most names that a path has below `directory`. */
+      depth: unsigned(),
+      windowMs: unsigned(),
+      limit: unsigned(),
+      sortBy: optional(word(...topKeys)),
+      caller: optionalCaller,
+    }),
+    struct({
+      total: topCounts,
+      /** Without a `uid`: unknown users, and all others unless the caller `seesAllUsers`. */
+      users: list(struct({ uid: optional(unsigned()), ...topFields })),
+      /** A path is empty or begins with a slash, and is absent for deleted files. */
+      paths: list(struct({ path: optional(name), ...topFields })),
+      seesAllUsers: boolean,
+      /** The workers that are missing from `occupiedBytes`. */
+      unresponsive: list(workerId),
+    }),
+  ),
 };

@@ -31,6 +31,7 @@ import { indexedFields, storedEntry } from "../data-sets.ts";
 import { batchOutcome } from "./ufs-actions.ts";
 import { byteRange } from "../tasks.ts";
 import { jobIo } from "../lineage/job-io.ts";
+import { storedSample } from "../types/activity.ts";
 
 const loadedObject = struct({
   /** The object's file attributes, if the UFS returned them along with its content. */
@@ -163,7 +164,11 @@ export const taskResult = union({
   /** The worker now has the replica, and retains it if it is dirty. */
   copied: { taskId: unsigned() },
   /** Omits the block files of which the worker has nothing. */
-  cached: { taskId: unsigned(), found: list(cachedData) },
+  cached: {
+    taskId: unsigned(),
+    found: list(cachedData),
+    samples: fieldSince(18, list(storedSample)),
+  },
   /**
    * The compaction succeeded. `holders` are the workers that have the complete new block file and
    * must keep it.

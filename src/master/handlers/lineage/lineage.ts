@@ -50,8 +50,8 @@ export function serveLineage(server: MasterServer, parts: MasterParts): void {
 
   serveLineageOutputs(server, parts);
   serveJobLogs(server, parts);
-  serveSavedFiles(server, parts);
   const time = new TimeSlice(parts.clock, inspectionSliceMs);
+  serveSavedFiles(server, parts, time);
   serveHistory(server, parts, time);
   serveJobLookup(server, parts, time);
 

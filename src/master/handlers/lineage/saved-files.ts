@@ -15,6 +15,7 @@ import { maySee, type Viewer, viewerOf } from "../../lineage/visibility.ts";
 import { withdrawnRunsOf } from "../../lineage/withdrawn-runs.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { keysOf } from "../../reads/listings.ts";
+import type { TimeSlice } from "../../runtime/time-slice.ts";
 import { allKeptAttemptsRange, keptAttemptsKey, keptAttemptsRange } from "../../state/core/keys.ts";
 import { keptAttemptsOf } from "../../state/lineage/records.ts";
 import { confirmedLeader, type MasterParts, type MasterServer, readBarrier } from "../context.ts";
@@ -22,14 +23,16 @@ import { confirmedLeader, type MasterParts, type MasterServer, readBarrier } fro
 /** A name has several rows only if the job's first output has changed between failures. */
 const maxRows = 100;
 
-export function serveSavedFiles(server: MasterServer, parts: MasterParts): void {
+export function serveSavedFiles(server: MasterServer, parts: MasterParts, time: TimeSlice): void {
   const { metastore, proposer } = parts;
 
   /** Yields the caller's own rows or, with `isOfAll`, all that the viewer may see. */
-  async function* rowsOf(viewer: Viewer, caller: Actor, isOfAll: boolean) {
+  async function* rowsOf(viewer: Viewer, caller: Actor, isOfAll: boolean, signal: AbortSignal) {
     const own = keptAttemptsRange({ uid: uidOf(caller) ?? 0, isAdmin: caller === "superuser" });
     const range = viewer === "admin" && isOfAll ? allKeptAttemptsRange : own;
     for await (const [key, value] of keysOf(metastore, range)) {
+      // A sweep that has failed leaves a row for each job, and every open dashboard polls for them.
+      await time.rest(signal);
       const row = decode(keptAttempts, value, key);
       if (maySee(viewer, { owner: row.place })) yield row;
     }
@@ -37,7 +40,8 @@ export function serveSavedFiles(server: MasterServer, parts: MasterParts): void 
 
   server.handle(masterApi.withdrawnRuns, async ({ caller }, call) => {
     await readBarrier(parts, "linearizable", call);
-    return withdrawnRunsOf(metastore, rowsOf(viewerOf(call.principal, caller), caller, true));
+    const viewer = viewerOf(call.principal, caller);
+    return withdrawnRunsOf(metastore, rowsOf(viewer, caller, true, call.signal));
   });
 
   server.handle(masterApi.keptAttempts, async ({ name, lineage, caller }, call) => {
@@ -46,7 +50,7 @@ export function serveSavedFiles(server: MasterServer, parts: MasterParts): void 
     const matches = (each: KeptAttempt) =>
       name === undefined ? each.lineage === lineage : each.name === name;
     const jobs: KeptAttempts[] = [];
-    for await (const row of rowsOf(viewer, caller, name === undefined))
+    for await (const row of rowsOf(viewer, caller, name === undefined, call.signal))
       if (row.attempts.some(matches)) jobs.push(row);
     jobs.sort((one, other) => one.attempts.at(-1)!.epoch - other.attempts.at(-1)!.epoch);
     return { jobs: jobs.slice(-maxRows) };

@@ -94,6 +94,7 @@ def test_fetches_the_files_of_a_failed_run(lineage, weir_path, tmp_path):
     assert lineage.logs(name).startswith("oops\n")
     failure = lineage.failure(name, save=tmp_path)
     assert failure.exit_code == 2
+    assert failure.io.outputs.total_seconds() == 0
     assert failure.files == {"checkpoint/step": 2, "work/dump": 2, "work/last": 0}
     assert (tmp_path / "work/last").read_text() == "x\n"
     assert (tmp_path / "log.txt").read_text().startswith("oops\n")

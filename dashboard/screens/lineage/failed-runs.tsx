@@ -1,5 +1,6 @@
 /** The runs that have failed and left no recorded job, as those of `weir run` do. */
 import type { FailedRunInfo } from "../../../src/api/schemas/failed-runs.ts";
+import { ioPartsText } from "../../../src/lib/job-io-text.ts";
 import { Group, Inspector } from "../../components/inspector.tsx";
 import { Card, Facts } from "../../components/layout.tsx";
 import { Name } from "../../components/names.tsx";
@@ -76,6 +77,7 @@ export function FailedRunDetails(props: { id: number; missing: ApiError; onClose
                 Id: id,
                 Started: formatTime(found.startedMs),
                 Took: formatDuration(found.durationMs),
+                "I/O": found.io && ioPartsText(found.io),
                 "Exit code": found.exitCode,
               }}
             />

@@ -1,6 +1,7 @@
 /** Schemas for what is kept of a failed attempt. */
 import * as z from "zod";
 import { count, epochMs, idText, shownPath } from "./fields.ts";
+import { jobIo } from "./job-io.ts";
 
 /** `GET /lineage/jobs/{id}/failure` */
 export const failureQuery = z.strictObject({
@@ -12,6 +13,7 @@ export const failedRun = z.object({
   attempt: count,
   startedMs: epochMs,
   durationMs: count,
+  io: jobIo.optional(),
   exitCode: z.int().optional(),
   error: z.string(),
   files: z.array(

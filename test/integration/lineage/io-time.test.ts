@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { dirname } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
+import type { FailedRunInfo } from "../../../src/api/schemas/failed-runs.ts";
 import type { LineageRuns } from "../../../src/api/schemas/history.ts";
 import type { JobAttempts } from "../../../src/api/schemas/lineage.ts";
 import { AdminApi } from "../../gateway/http/routes/admin-api.ts";
@@ -73,5 +74,15 @@ describe("a run's time in I/O [needs: root] [needs: fuse]", function () {
     await assert.rejects(api.client.lineages.run(id), { code: "JobFailed" });
     const { io } = (await api.ok<JobAttempts>(`GET /lineage/jobs/${id}/attempts`)).attempts[0]!;
     assert.ok(io!.readMs >= delayMs && io!.outputMs === 0, JSON.stringify(io));
+  });
+
+  it("outlasts the record that a failed weir run removes", async () => {
+    await mount("/other", "--immutable");
+    const { status } = await run("withdrawn", "/other", `cat {in}/${keyOf(set, 0)}; exit 3`);
+    assert.notEqual(status, 0);
+    const { io } = await api.ok<FailedRunInfo>("GET /lineage/jobs/withdrawn/failure");
+    assert.ok(io!.readMs >= delayMs, JSON.stringify(io));
+    const shown = (await cli("lineage", "show", "withdrawn", "--failed")).stdout;
+    assert.match(shown, /^I\/O +\d.* in reads while running, /m);
   });
 });

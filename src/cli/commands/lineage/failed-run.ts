@@ -3,6 +3,7 @@ import { resolve } from "node:path";
 import { failedRunOf, failureListOf } from "../../../api/failed-runs.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
+import { ioPartsText } from "../../../lib/job-io-text.ts";
 import { shellWord } from "../../../lib/shell-word.ts";
 import { durationText } from "../../../lib/units.ts";
 import { attempt } from "../../attempt.ts";
@@ -56,8 +57,10 @@ export async function showFailedRun(
       ["attempt", info.attempt],
       ["started", new Date(info.startedMs).toISOString()],
       ["duration", durationText(info.durationMs)],
-      ...errorLines(info.error).map((line, i): [string, string] => [i === 0 ? "error" : "", line]),
     ];
+    if (info.io !== undefined) rows.push(["I/O", ioPartsText(info.io)]);
+    for (const [i, line] of errorLines(info.error).entries())
+      rows.push([i === 0 ? "error" : "", line]);
     if (run.omitted > 0) {
       const limits = "master.failedRunBytes, 1,000 files or a minute";
       rows.push(["not kept", `at least ${countOf(run.omitted, "file")}, beyond ${limits}`]);

@@ -16,6 +16,7 @@ import {
   savedPageBytes,
   type WithdrawnRun,
 } from "../../../rpc/protocol/lineage/saved-files.ts";
+import type { JobIo } from "../../../rpc/protocol/lineage/job-io.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
 import { fromText, toText } from "../../path-names.ts";
 import type { Paths } from "../../paths.ts";
@@ -50,6 +51,8 @@ export interface FailureSummary {
   /** In milliseconds since 1970. */
   readonly startedMs: number;
   readonly durationMs: number;
+  /** Its time in I/O, if that was recorded. */
+  readonly io?: JobIo | undefined;
   readonly exitCode: number | undefined;
   readonly error: string;
   /** Paths begin with `outputs`, `work`, `home` or `checkpoint`. Only a link has a `target`. */
@@ -236,13 +239,14 @@ export class FailedRuns {
 
 /** `textOf` decodes a path. */
 export function summaryOfFailure(run: FailedRun, textOf = toText): FailureSummary {
-  const { error, exitCode, durationMs } = run.failure;
+  const { error, exitCode, durationMs, io } = run.failure;
   return {
     job: run.lineage,
     name: run.name,
     attempt: run.epoch,
     startedMs: run.startedWallMs,
     durationMs,
+    io,
     exitCode,
     error: messageAt(error),
     files: run.files.map(({ path, size, mode, target }) => ({

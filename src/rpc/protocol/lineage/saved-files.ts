@@ -24,6 +24,7 @@ import type { ErrorCode } from "../../../lib/errors.ts";
 import { method } from "../../tcp/method.ts";
 import { lineageId, workerId, writeId } from "../ids.ts";
 import { optionalCaller } from "../master/fields.ts";
+import { jobIo } from "./job-io.ts";
 
 /**
  * The errors of an attempt that could not read the recorded version of an input. They are not the
@@ -70,7 +71,14 @@ export const keptAttempt = struct({
   resumeKey: optional(text),
   /** Set for at most one attempt of each `resumeKey`. */
   hasCheckpoint: boolean,
-  failure: optional(struct({ error: text, exitCode: optional(signed), durationMs: unsigned() })),
+  failure: optional(
+    struct({
+      error: text,
+      exitCode: optional(signed),
+      durationMs: unsigned(),
+      io: fieldSince(18, jobIo),
+    }),
+  ),
   /** In milliseconds since 1970. */
   startedWallMs: unsigned(),
   /** The cluster time from which its age counts. */

@@ -141,8 +141,13 @@ def run_route(run: RunReference) -> str:
     return f"/lineage/runs/{quote(run_reference(run), safe='')}"
 
 
+def io_of(body: Any) -> IoTime | None:
+    if (io := body.get("io")) is None:
+        return None
+    return IoTime(*(timedelta(milliseconds=io[key]) for key in ("inputMs", "readMs", "outputMs")))
+
+
 def run_of(body: Any) -> Run:
-    io = body.get("io")
     return Run(
         body["id"],
         datetime.fromtimestamp(body["finishedAtMs"] / 1000).astimezone(),
@@ -157,9 +162,7 @@ def run_of(body: Any) -> Run:
             for each in body["upstream"]
         ),
         tuple(body["keptFor"]),
-        IoTime(*(timedelta(milliseconds=io[key]) for key in ("inputMs", "readMs", "outputMs")))
-        if io
-        else None,
+        io_of(body),
     )
 
 

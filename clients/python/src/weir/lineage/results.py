@@ -5,6 +5,8 @@ from datetime import UTC, datetime
 from html import escape
 from typing import Any, Literal
 
+from weir.lineage.history import IoTime, io_of
+
 
 @dataclass(frozen=True)
 class Job:
@@ -41,6 +43,7 @@ class Failure:
 
     Attributes:
         omitted: At least so many files exceeded the limits, and were not kept.
+        io: None unless its program has exited.
     """
 
     job: int
@@ -49,6 +52,7 @@ class Failure:
     error: str
     files: dict[str, int]
     omitted: int
+    io: IoTime | None = None
 
 
 @dataclass(frozen=True)
@@ -127,7 +131,7 @@ def attempt_of(body: Any) -> Attempt:
 def failure_of(body: Any) -> Failure:
     files = {each["path"]: each["size"] for each in body["files"]}
     about = body["job"], body["attempt"], body.get("exitCode"), body["error"]
-    return Failure(*about, files, body["omittedFiles"])
+    return Failure(*about, files, body["omittedFiles"], io_of(body))
 
 
 def summary_of(body: Any) -> tuple[int, str | None, str, tuple[Reason, ...]]:

@@ -287,15 +287,15 @@ function requireAllOutputs(
 
 export function failAttempt(context: Context, command: CommandOf<"failAttempt">): void {
   const lineage = requireAttempt(context, command.lineage, command.epoch);
-  const { durationMs, exitCode, error } = command;
+  const { durationMs, exitCode, error, io } = command;
   const isInterrupted = command.blameless && command.lostInput !== true;
-  const failure = isInterrupted ? undefined : { error, exitCode, durationMs };
+  const failure = isInterrupted ? undefined : { error, exitCode, durationMs, ...(io && { io }) };
   keepFailure(context, { id: command.lineage, record: lineage }, failure);
   const failed = ended(discard(context, command.lineage, lineage, "staged"), {
     durationMs,
     exitCode,
     error,
-    io: command.io,
+    io,
   });
   putLineage(context, command.lineage, {
     ...failed,

@@ -117,22 +117,26 @@ export class Activity {
   /** Like `count`, and also logs the operation. */
   done(operation: string, outcome: Outcome, details: () => AccessDetails): void {
     const { startedMs, errno, size, watched } = outcome;
-    const times = watched?.times();
+    const about = watched && details();
+    // One user's profile must not make the mount format the calls of all others.
+    const isLogged = about && (this.#audiences.has("all") || this.#audiences.has(about.uid ?? -1));
+    const times = isLogged ? watched.times() : undefined;
     const ms = this.nowMs() - startedMs;
     this.count(operation, { ms, errno, size });
     if (times === undefined) return;
     const call = {
       time: new Date(this.#clock.wallMs()).toISOString(),
       operation,
-      ...details(),
+      ...about,
       size,
       result: errno === 0 ? "ok" : getSystemErrorName(errno),
       ms,
+      ...times,
     };
     for (const key of ["all", call.uid] as const) {
       const audience = key === undefined ? undefined : this.#audiences.get(key);
       audience?.tracer.trace(call, (trace) => {
-        const line: AccessLine = { ...call, ...trace, ...times };
+        const line: AccessLine = { ...call, ...trace };
         const text = Buffer.from(`${printableJson(JSON.stringify(line, roundTimes))}\n`);
         for (const log of audience.logs) log.take(text);
       });

@@ -36,6 +36,9 @@ import { followCluster, restartAfterRestore } from "./cluster-changes.ts";
 
 const operation = "Cannot run the mount";
 
+/** The access log does without an answer rather than wait long for it. */
+const brief = { deadlineMs: 5000, idempotent: true, failsFast: true };
+
 async function main(): Promise<void> {
   const { values } = parseArgs({
     options: {
@@ -145,11 +148,13 @@ async function main(): Promise<void> {
     threads: client.threads,
     keepsDeadMount: values["keep-dead-mount"],
     metrics: monitor.metrics,
-    pathOf: async (inode, caller) => {
-      const brief = { deadlineMs: 5000, idempotent: true, failsFast: true };
-      // Under `all_squash`, every local user has the rights of the token.
-      const masters = config.fuse.allSquash ? client.masters : client.masters.as(caller);
-      return (await masters.call(masterApi.pathOf, { inode }, brief)).path;
+    paths: {
+      pathOf: async (inode, caller) => {
+        // Under `all_squash`, every local user has the rights of the token.
+        const masters = config.fuse.allSquash ? client.masters : client.masters.as(caller);
+        return (await masters.call(masterApi.pathOf, { inode }, brief)).path;
+      },
+      mounts: async () => (await client.masters.call(masterApi.mounts, {}, brief)).mounts,
     },
     descriptor: hasDevice ? inheritedDescriptor.device : undefined,
   });

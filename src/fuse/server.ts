@@ -69,7 +69,7 @@ export interface StartOptions extends Supervision {
   readonly remounted?: Remounted | undefined;
   readonly clusterId?: string | undefined;
   readonly metrics?: Metrics | undefined;
-  readonly pathOf?: PathSource["pathOf"];
+  readonly paths?: Omit<PathSource, "root">;
 }
 
 export interface RunningMount {
@@ -111,8 +111,8 @@ export async function startFuse(
     await prepareMountPoint(mountPoint, logger, needsFusermount() ? uncovering(start) : "cover");
   }
   const root = shown instanceof MountView ? shown.root : rootInodeId;
-  const { metrics, pathOf } = start;
-  const activity = new Activity(systemClock, metrics, pathOf && { root, pathOf });
+  const { metrics, paths } = start;
+  const activity = new Activity(systemClock, metrics, paths && { root, ...paths });
   const operationsBy = (transport: Transport): PosixOperations => {
     const more = (): Readonly<Record<string, unknown>> => {
       const { local, remote } = fileSystem.readBytes;

@@ -35,6 +35,8 @@ export interface Trace {
   readonly process?: string | undefined;
   /** From the root of the mount. Absent if it is unknown, as for a file that was unlinked. */
   readonly path?: string | undefined;
+  /** It has waited for the UFS while its mount's rate limits were delaying requests. */
+  readonly isThrottled?: true | undefined;
 }
 
 /** The access log's line for one call. */

@@ -93,6 +93,14 @@ describe("a mount's control files", () => {
     assert.deepEqual([await uidsIn(own!), await uidsIn(all)], [[user.uid], [0, 7, user.uid]]);
   });
 
+  it("do not divide the time of calls that no reader may see", () => {
+    activity.openLog(user);
+    const outcome = { startedMs: activity.nowMs(), errno: 0, size: 0 };
+    const watched = { ...activity.watch("read", rootInodeId)!, times: () => assert.fail() };
+    activity.done("read", { ...outcome, watched }, () => ({ uid: 7 }));
+    assert.match(activity.stats({}), /"read"/);
+  });
+
   it("have the kernel keep others from the log if it hides who they are", async () => {
     const options = { activity, hasLog: true, hidesCallers: true, more: () => ({}) };
     const hiding = new ControlFiles(below, options);

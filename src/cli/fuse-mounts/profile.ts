@@ -20,6 +20,8 @@ export interface Summary {
   readonly lostCalls: number;
   /** Opens after which the kernel reads a cached file by itself. Those reads are in no table. */
   readonly passthroughOpens: number;
+  /** The part of the time for the UFS in which the rate limits of the call's mount were delaying requests. */
+  readonly throttledMs: number;
   readonly all: Cost;
   readonly operations: readonly Row[];
   readonly processes: readonly Row[];
@@ -63,6 +65,7 @@ export class Profile {
   readonly #paths = new Ranking();
   #lostCalls = 0;
   #passthroughOpens = 0;
+  #throttledMs = 0;
 
   constructor(options: ProfileOptions) {
     this.#options = options;
@@ -76,6 +79,7 @@ export class Profile {
     if (line.isPassthrough) this.#passthroughOpens++;
     // A mount keeps running its release until it is restarted.
     const { ms, masterMs, workerMs, ufsMs, lockMs } = { ...noWaits, ...line };
+    if (line.isThrottled) this.#throttledMs += ufsMs;
     const mountMs = Math.max(0, ms - masterMs - workerMs - ufsMs - lockMs);
     const errors = line.result === "ok" ? 0 : 1;
     const cost = { count: 1, errors, ms, mountMs, masterMs, workerMs, ufsMs, lockMs };
@@ -100,6 +104,7 @@ export class Profile {
       elapsedMs: performance.now() - this.#startMs,
       lostCalls: this.#lostCalls,
       passthroughOpens: this.#passthroughOpens,
+      throttledMs: this.#throttledMs,
       all: this.#all,
       operations: this.#operations.top(top),
       processes: this.#processes.top(top),
@@ -121,7 +126,11 @@ export function summaryText(summary: Summary): string {
     summary.passthroughOpens === 0
       ? ""
       : `Not measured: the kernel's own reads of cached files, after ${countOf(summary.passthroughOpens, "open")} with passthrough\n`;
-  const headline = `${period}: ${countOf(all.count, "call")}${lost}\n${passed}`;
+  const throttled =
+    summary.throttledMs === 0
+      ? ""
+      : `Rate limit: up to ${Math.ceil(summary.throttledMs)} ms of the UFS time were waits for a mount's maxBytesPerSecond or maxRequestsPerSecond\n`;
+  const headline = `${period}: ${countOf(all.count, "call")}${lost}\n${passed}${throttled}`;
   if (all.count === 0) return headline;
   const headings = ["CALLS", "ERRORS", "TOTAL MS", "MOUNT", "MASTERS", "WORKERS", "UFS", "LOCKS"];
   const cellsOf = (row: Row) => [...fields.map((field) => Math.round(row[field])), row.name];

@@ -30,6 +30,7 @@ const background = new Set<string | undefined>(
     masterApi.keepSession,
     masterApi.confirmFeed,
     masterApi.pathOf,
+    masterApi.mounts,
     masterApi.prefetch,
     masterApi.reportTraffic,
     masterApi.useGenerations,

@@ -22,6 +22,14 @@ describe("a mount's profile", () => {
     assert.match(summaryText(profile.summary("total")), /Not measured: .* 1 open with passthrough/);
   });
 
+  it("says how much of the time for the UFS a rate limit may explain", () => {
+    const profile = new Profile({ top: 1 });
+    profile.add(call);
+    assert.doesNotMatch(summaryText(profile.summary("total")), /Rate limit/);
+    profile.add({ ...call, isThrottled: true });
+    assert.match(summaryText(profile.summary("total")), /Rate limit: up to 4 ms of the UFS time/);
+  });
+
   it("keeps a bounded number of paths, and still finds one that becomes expensive late", () => {
     const profile = new Profile({ top: Infinity });
     for (let i = 0; i < 45_000; i++) {

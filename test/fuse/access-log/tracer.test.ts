@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { readFileSync, writeFileSync } from "node:fs";
 import { Tracer } from "../../../src/fuse/access-log/tracer.ts";
+import { type InodeId, rootInodeId } from "../../../src/lib/ids.ts";
 
 describe("the process name in a trace", () => {
   const comm = "/proc/self/comm";
@@ -33,5 +34,23 @@ describe("the process name in a trace", () => {
 
   it("is not shared between callers", () => {
     assert.deepEqual([countAs("sh", 32), countAs("sh", 1, process.ppid)], [32, 0]);
+  });
+});
+
+describe("a rate limit in a trace", () => {
+  it("marks only waits for the UFS on a throttled mount, and costs one request", async () => {
+    let requests = 0;
+    const table = [{ path: "/" }, { path: "/sub/s3", isThrottled: true }, { path: "/sub/s3/in" }];
+    const mounts = async () => (requests++, table);
+    const source = { root: 5 as InodeId, pathOf: async () => "/sub", mounts };
+    const tracer = new Tracer(source, "superuser");
+    const isMarked = ([name, ufsMs]: readonly [string, number]) =>
+      new Promise((resolve) =>
+        tracer.trace({ inode: rootInodeId, name, ufsMs }, (trace) => resolve(trace.isThrottled)),
+      );
+    assert.deepEqual([await isMarked(["s3/a", 0]), requests], [undefined, 0]);
+    const names = ["s3", "s3/a", "s3x", "s3/in/a"];
+    const marks = await Promise.all(names.map((name) => isMarked([name, 1])));
+    assert.deepEqual([marks, requests], [[true, true, undefined, undefined], 1]);
   });
 });

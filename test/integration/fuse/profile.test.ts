@@ -18,6 +18,7 @@ import { eventually } from "../../support/eventually.ts";
 import { type ControlledProcess, LocalCluster } from "../../support/local-cluster.ts";
 import { startMinio } from "../../support/servers/minio.ts";
 import { S3Tap } from "../../support/servers/s3-tap.ts";
+import { shellJob } from "../../support/shell-job.ts";
 import { weir, weirIn, weirJson } from "../support/weir-command.ts";
 
 describe("weir fuse profile [needs: fuse] [needs: root]", function () {
@@ -48,6 +49,7 @@ describe("weir fuse profile [needs: fuse] [needs: root]", function () {
     for (const name of ["local", "remote"]) {
       await bucket.put(`${name}/deep/cold`, "text");
       await bucket.put(`${name}/warm/file`, "x".repeat(100_000));
+      await bucket.put(`${name}/limited`, "x".repeat(400_000));
       for (const file of ["hit", "miss"]) await bucket.put(`${name}/${file}`, "x".repeat(2 ** 23));
       const args = ["--mount", join(home, name), "-o", `allow_other,subdir=/s3/${name}`];
       const environment = { WEIR_CLIENT_SHORT_CIRCUIT: String(name === "local") };
@@ -231,6 +233,28 @@ describe("weir fuse profile [needs: fuse] [needs: root]", function () {
     const broken = await flushOf("broken", () => (restarted = restartWorkers()));
     await restarted;
     assert.ok(broken.workerMs > broken.ufsMs, JSON.stringify(broken));
+  });
+
+  it("blames the workers for the wait until a job has computed a file", async () => {
+    const job = shellJob("sleep 2; echo text");
+    await client.jobs.submit({ inputs: [], outputs: ["/s3/remote/computed"], job });
+    const read = () => sh("grep -q text remote/computed; mkdir remote/end-of-job");
+    const row = rowOf((await profile("remote", "mkdir", read)).paths, "/computed");
+    assert.ok(row.workerMs > row.masterMs + row.mountMs, JSON.stringify(row));
+  });
+
+  it("says that a rate limit has delayed the requests to the bucket", async () => {
+    const update = async (...args: string[]) =>
+      assert.equal(
+        (await weir(cluster.configPath, "fs", "update-mount", "/s3", ...args)).status,
+        0,
+      );
+    await update("-o", "maxBytesPerSecond=100kB");
+    const read = () => sh("cat remote/limited > /dev/null; mkdir remote/end-of-limit");
+    const { throttledMs, all } = await profile("remote", "mkdir", read).finally(() =>
+      update("--unset", "maxBytesPerSecond"),
+    );
+    assert.ok(throttledMs > all.ms / 2, JSON.stringify({ throttledMs, all }));
   });
 
   it("refuses a directory that is not a mount", async () => {

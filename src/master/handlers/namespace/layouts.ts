@@ -3,6 +3,7 @@ import { sleepOn } from "../../../lib/clock.ts";
 import { toWeirError, WeirError } from "../../../lib/errors.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import { quoted } from "../../../lib/truncate-text.ts";
+import { noteServerWait } from "../../../lib/waits.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
 import { viewerOf } from "../../lineage/visibility.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
@@ -101,14 +102,11 @@ export function serveLayouts(server: MasterServer, parts: MasterParts): void {
         throw new WeirError("Stale", `Cannot read inode ${inode}: it is being overwritten`);
       }
       const leftMs = untilMs - clock.monotonicMs();
-      await leader.writeback.untilSearched(inode);
+      await waitForWorkers(signal, leader.writeback.untilSearched(inode));
+      const wait = { attemptTimeoutMs: leftMs, signal, viewer: viewerOf(principal, caller) };
       const waitsFor =
         leftMs > 0
-          ? await leader.recovery.untilReadable(inode, {
-              attemptTimeoutMs: leftMs,
-              signal,
-              viewer: viewerOf(principal, caller),
-            })
+          ? await waitForWorkers(signal, leader.recovery.untilReadable(inode, wait))
           : "it is lost again each time it is recomputed";
       if (waitsFor === undefined) continue;
       if (attemptTimeoutMs !== undefined) return { appliedIndex: readAtIndex, layout, waitsFor };
@@ -118,6 +116,12 @@ export function serveLayouts(server: MasterServer, parts: MasterParts): void {
       throw new WeirError("DeadlineExceeded", `Cannot read ${file} yet: ${waitsFor}`);
     }
   });
+}
+
+/** Awaits workers that search or recompute a file, and records the time for the client's profile. */
+function waitForWorkers<T>(request: AbortSignal, work: Promise<T>): Promise<T> {
+  const startMs = performance.now();
+  return work.finally(() => noteServerWait(request, "worker", performance.now() - startMs));
 }
 
 /**

@@ -31,6 +31,7 @@ import { recordRootDisks } from "../../ufs-sync/disk-workers.ts";
 import { pathSteps, resolvePath } from "../../state/namespace/path-walk.ts";
 import { withDataSet } from "../../state/core/data-sets.ts";
 import { hasPendingAttributes } from "../../state/writeback/pending-attributes.ts";
+import type { Mount } from "../../state/core/model.ts";
 import { treeOpInfoOf } from "../../state/tree-ops/info.ts";
 import { isListed, xattrRefusal } from "../../state/access/xattr-permissions.ts";
 import {
@@ -374,14 +375,20 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
   server.handle(masterApi.mounts, async (_request, { signal, principal }) => {
     await readBarrier(parts, "linearizable", { signal });
     const user = ordinaryUserOf(principal);
+    const infoOf = (mount: Mount) => {
+      // A mounted generation reads through its data set.
+      const limited = mount.index?.origin?.mount ?? mount.id;
+      const isThrottled = parts.leading()?.rateLimits.isThrottled(limited) === true;
+      return { ...mountInfoOf(metastore, mount), ...(isThrottled && { isThrottled }) };
+    };
     if (user !== undefined) {
       // Ordinary users get no UFS health reports, because the error texts may name other users'
       // files.
       const open = mountsOf(metastore).filter(({ root }) => mayTraverse(metastore, user, root));
-      return { mounts: open.map((mount) => mountInfoOf(metastore, mount)) };
+      return { mounts: open.map(infoOf) };
     }
     const mounts = mountsOf(metastore).map((mount) => ({
-      ...mountInfoOf(metastore, mount),
+      ...infoOf(mount),
       unhealthy: parts.registry.unhealthyAt(
         mount.id,
         workerTimeoutsOf(config.master).workerSuspectMs,

@@ -1,4 +1,5 @@
 /** Wire types that describe a mount and its layers. */
+import { fieldSince } from "../../../lib/codec/additions.ts";
 import {
   appended,
   boolean,
@@ -57,5 +58,7 @@ export const mountInfo = struct({
   immutable: appended(boolean),
   /** For a mounted generation: the path of its data set, and its number. */
   generationOf: appended(struct({ path: name, number: unsigned() })),
+  /** Requests to its UFS have just waited for its rate limits. Only the leader knows. */
+  isThrottled: fieldSince(18, boolean),
 });
 export type MountInfo = Infer<typeof mountInfo>;

@@ -29,7 +29,7 @@ export class ActivityCounters {
     if (amount <= 0) return;
     const files = this.#counts[measure].getOrInsertComputed(uid, newMap);
     const inode = isDataSetId(file.inode) ? undefined : file.inode;
-    const key = inode ?? -(file.mountId ?? 0);
+    const key = inode ?? 0 - (file.mountId ?? 0);
     const known = files.get(key);
     if (known === undefined) files.set(key, { measure, uid, mountId: file.mountId, inode, amount });
     else known.amount += amount;

@@ -40,6 +40,8 @@ export interface TopOptions {
 /** An estimate that is this many points short of the goal is worth an exact count. */
 const marginPercent = 10;
 const minPauseMs = 500;
+/** However short the timeout, a wait has this long for its first estimate. */
+const firstResultMs = 30_000;
 
 export class Cache extends PathOperations {
   /** @throws WeirError as `stat`; `PermissionDenied` if the path is a directory that cannot be listed */
@@ -61,6 +63,7 @@ export class Cache extends PathOperations {
       throw new WeirError("InvalidArgument", `Cannot wait for the cache: expected ${expected}`);
     }
     let last: CacheSurvey | undefined;
+    const beganMs = performance.now();
     const check = async (signal: AbortSignal | undefined) => {
       // A new sample each time, or an unlucky one could stay below the goal forever.
       last = await surveyCache(this.paths, path, { listing: "peek", seed: Math.random(), signal });
@@ -88,6 +91,7 @@ export class Cache extends PathOperations {
         ? check(options.signal)
         : withTimeout(timeoutMs, options.signal, (each) => raced(repeat(each), each), systemClock, {
             errorOf: () => late,
+            isExcused: () => last === undefined && performance.now() - beganMs < firstResultMs,
           });
     const isReached = await waiting.catch((error: unknown) => {
       if (error === late && last !== undefined) return false;

@@ -36,7 +36,7 @@ export async function outlineOf(reader: StateReader, directory: InodeId, start: 
 /** Returns the beginnings of names that are one byte longer than `prefix`. */
 async function continuationsOf(reader: StateReader, directory: InodeId, prefix: string) {
   const found: string[] = [];
-  for (let after = prefix; ; after = found.at(-1) + afterAll) {
+  for (let after = prefix; ; after = found.at(-1)! + afterAll) {
     const [next] = await namesBelow(reader, directory, 1, after);
     if (next?.name.startsWith(prefix) !== true) return found;
     found.push(next.name.slice(0, prefix.length + 1));

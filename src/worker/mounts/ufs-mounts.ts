@@ -217,7 +217,7 @@ export class UfsMounts {
     const { usesSystemCalls } = capabilitiesOf(target);
     const inFlight = usesSystemCalls ? localInFlight : remoteInFlight;
     const storeClock = new StoreClock();
-    const count: OnRequest = (kind) => void this.byMount.of(target.id)[`${kind}Requests`]++;
+    const count: OnRequest = (kind) => void (this.byMount.of(target.id)[`${kind}Requests`] += 1);
     const onRequest: OnRequest = (kind) => {
       count(kind);
       noteRequest();

@@ -35,7 +35,7 @@ function clusterOf({ fanOuts, isCached }: Shape) {
     outlineDirectory: ({ directory, prefix }: { directory: number; prefix: string }) => {
       const count = 10 ** (digitsIn(directory) - prefix.length);
       const entries = count > 128 ? [] : entriesOf(directory, Number(prefix) * count, count);
-      const prefixes = count > 128 ? Array.from({ length: 10 }, (_, i) => prefix + i) : [];
+      const prefixes = count > 128 ? Array.from({ length: 10 }, (_, i) => `${prefix}${i}`) : [];
       return { entries, prefixes, isListed: true };
     },
     list: (page: { directory: number; after?: string; limit: number }) => {

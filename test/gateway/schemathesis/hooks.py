@@ -67,6 +67,11 @@ def before_call(context, case, kwargs):
     # Retrying a failing job 100 times takes minutes, for which a later request may rightly wait.
     if isinstance(case.body, dict) and case.body.get("maxAttempts") in range(3, 101):
         case.body["maxAttempts"] = 2
+    # A wait for the cache rightly lasts until its timeout.
+    if case.path.endswith("/files/cached") and isinstance(case.query, dict):
+        timeout = str(case.query.get("timeoutMs", 45_000))
+        if timeout.isdecimal() and len(timeout) < 9 and 100 < int(timeout) <= 86_400_000:
+            case.query["timeoutMs"] = 100
     if chance.random() < 0.5:
         return
     if case.path.endswith("/notifications/s3") and isinstance(case.body, dict):

@@ -72,7 +72,7 @@ describe("The cached percentage", function () {
     assert.equal(stdout, "/tree: 25% cached, 1.00 kB of 4.00 kB in 3 files\n");
     assert.deepEqual([await gate("/tree", "25%"), await gate("/tree", "25.1")], [0, 1]);
     assert.deepEqual([await gate("/tree", "101"), await gate("/missing", "1")], [64, 2]);
-    const late = await fs("cached", "/tree", "--wait", "100", "--timeout", "3s");
+    const late = await fs("cached", "/tree", "--wait", "100", "--timeout", "1s");
     assert.deepEqual([late.status, late.stderr], [1, "100% is not reached\n"]);
     const waiting = cached("/tree", "--wait", "100");
     await run("load", "/tree");

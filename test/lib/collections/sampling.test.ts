@@ -18,7 +18,7 @@ describe("A sample by size", () => {
       const total = sum(drawn.map(([size, factor]) => size * factor));
       assert.ok(Math.abs(total - sum(all)) <= 1e-9 * sum(all));
     });
-    fc.assert(property, { seed: 1, numRuns: 500 });
+    return fc.assert(property, { seed: 1, numRuns: 500 });
   });
 
   it("keeps a large item as it is, and is not fooled by a periodic pattern", () => {

@@ -101,7 +101,7 @@ async function partsOfFile(
       const isHole = hasHoles && segment.block === undefined;
       found.push({ length: segment.length, holders: isHole ? "hole" : cachedByWorker(segment) });
     }
-    at = layout.end as number | undefined;
+    at = layout.end;
   }
   return found;
 }

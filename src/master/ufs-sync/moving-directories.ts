@@ -3,8 +3,9 @@
  *
  * Such a directory cannot be synced, because its entries are spread over two paths. Nor can all its
  * readers wait, because a rename in a bucket may take hours. So expired metadata is compared with the
- * old path, where other programs still find the files. Nothing is proposed: a reader goes on if there
- * is no difference, and otherwise waits for the rename and an ordinary sync.
+ * old path, where other programs still find the files, and with the new one, which may have only copies of
+ * them. Nothing is proposed: a reader goes on if there is no difference, and otherwise waits for the rename
+ * and an ordinary sync.
  */
 import { lru } from "../../lib/collections/lru.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -18,6 +19,7 @@ import type { Link, Mount } from "../state/core/model.ts";
 import { edgeOf, inodeOf, isPrimaryLink, isRefreshable, mountOf } from "../state/core/queries.ts";
 import { layerOf } from "../state/mounts/fingerprints.ts";
 import { bucketObjectOf } from "../state/mounts/object-stores.ts";
+import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import { isValidName } from "../state/namespace/links.ts";
 import { isReserved } from "../state/writeback/reserved-entries.ts";
 import { showsOtherRights } from "../state/writeback/ufs-rights.ts";
@@ -40,6 +42,7 @@ interface Move {
   readonly directory: InodeId;
   readonly mount: Mount;
   readonly from: string;
+  /** The target of the first queued rename. */
   readonly to: string;
 }
 
@@ -74,15 +77,18 @@ export class MovingDirectories {
     const move = this.#moveOf(directory);
     if (move === undefined) return false;
     const seen = new Set<string>();
-    for await (const entry of this.#entriesAt(move.mount, move.from, only)) {
-      seen.add(entry.name);
-      if (await this.#differs(move, entry)) return true;
+    // The rename copies an entry before it deletes it, so in this order, each shows at one of the paths.
+    const newPath = this.#newPathOf(directory);
+    for (const path of newPath === undefined ? [move.from] : [move.from, newPath]) {
+      for await (const entry of this.#entriesAt(move.mount, path, only)) {
+        seen.add(entry.name);
+        if (await this.#differs(move, path, entry)) return true;
+      }
     }
     const missing = new Set<string>();
     for await (const name of only === undefined ? this.#namesIn(directory) : [only])
       if (!seen.has(name) && this.#isExpected({ parent: directory, name })) missing.add(name);
-    // The rename copies an entry before it deletes it, so one that was moved shows at the new path.
-    if (missing.size > 0)
+    if (missing.size > 0 && move.to !== newPath)
       for await (const { name } of this.#entriesAt(move.mount, move.to, only)) missing.delete(name);
     return missing.size > 0;
   }
@@ -96,7 +102,26 @@ export class MovingDirectories {
     return from === undefined || to === undefined ? undefined : { directory, mount, from, to };
   }
 
-  async #differs({ directory, mount, from }: Move, entry: UfsEntry): Promise<boolean> {
+  /**
+   * Returns the path that the directory will have in the UFS. After `rm -r out; mv tmp out`, that has the
+   * files of the removed directory for a while, and then the result is undefined.
+   */
+  #newPathOf(directory: InodeId): string | undefined {
+    const { reader } = this.#options;
+    let inode = inodeOf(reader, directory);
+    const path = inode && ufsPathOf(reader, inode);
+    while (inode?.link !== undefined && !inode.mountPoint) {
+      const { parent, name } = inode.link;
+      const [leaves, arrives] = [tombstoneKey, arrivalKey].map((key) =>
+        reader.get(key(parent, name)),
+      );
+      if (leaves !== undefined && arrives !== undefined) return undefined;
+      inode = inodeOf(reader, parent);
+    }
+    return path;
+  }
+
+  async #differs({ directory, mount }: Move, path: string, entry: UfsEntry): Promise<boolean> {
     const { reader, lister, leaderTerm } = this.#options;
     const link = { parent: directory, name: entry.name };
     if (this.#isQueued(link) || entry.name.startsWith(temporaryPrefix)) return false;
@@ -116,7 +141,7 @@ export class MovingDirectories {
     const original = isCopiedUp ? sourceOf(inode) : bucketObjectOf(reader, inode);
     if (original?.size !== entry.size) return true;
     const request = { only: entry.name };
-    const { entries } = await lister.listAt({ mount, path: from }, request, leaderTerm.signal);
+    const { entries } = await lister.listAt({ mount, path }, request, leaderTerm.signal);
     return entries.some(({ mtime }) => mtime.sec !== inode.mtime.sec);
   }
 

@@ -43,7 +43,9 @@ describe("A directory that waits to be renamed [needs: s3]", function () {
     tap = await S3Tap.start(endpoint);
     options = { endpoint: tap.endpoint, accessKey, secretKey };
     directory = await mkdtemp(join(tmpdir(), "weir-moving-"));
-    cluster = await LocalCluster.start({ directory, masters: 1, workers: 1 });
+    // Readers must wait for the rename, however slow the machine is.
+    const overrides = { master: { serveStaleMetadata: false } };
+    cluster = await LocalCluster.start({ directory, masters: 1, workers: 1, overrides });
     admin = await WeirClient.connect({ config: cluster.config, logger, name: "admin" });
   });
   beforeEach(() => {
@@ -58,8 +60,9 @@ describe("A directory that waits to be renamed [needs: s3]", function () {
   });
 
   const keyOf = (name: string) => `${root.slice(1)}/${name}`;
-  const put = (name: string, body = name) =>
-    sdk.send(new library.PutObjectCommand({ Bucket, Key: keyOf(name), Body: Buffer.from(body) }));
+  const putAt = (Key: string, body: string) =>
+    sdk.send(new library.PutObjectCommand({ Bucket, Key, Body: Buffer.from(body) }));
+  const put = (name: string, body = name) => putAt(keyOf(name), body);
 
   async function mount(names: readonly string[], intervalMs: number): Promise<void> {
     await pMap(names, (name) => put(name), { concurrency: 8 });
@@ -132,6 +135,12 @@ describe("A directory that waits to be renamed [needs: s3]", function () {
           },
         ));
 
+      it("does not wait for the rename because of its own copies", () =>
+        whileMoving(
+          () => (isUnion ? Promise.resolve() : put("e/same", "d/same")),
+          async () => assert.deepEqual(await namesIn("e"), ["f", "gone", "same"]),
+        ));
+
       it("sees an object that was replaced", () =>
         whileMoving(
           () => put("d/f", "replaced"),
@@ -142,6 +151,12 @@ describe("A directory that waits to be renamed [needs: s3]", function () {
         whileMoving(
           () => sdk.send(new library.DeleteObjectCommand({ Bucket, Key: keyOf("d/gone") })),
           (go) => early(assertMissing("e/gone"), go),
+        ));
+
+      it("sees an object that was added at the new path", () =>
+        whileMoving(
+          () => putAt(`${root.slice(1)}${isUnion ? "-new" : ""}/e/new`, "new"),
+          async (go) => assert.equal((await early(resolve("e/new"), go)).status.size, 3),
         ));
 
       it("lists an object that was added", () =>

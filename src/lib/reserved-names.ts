@@ -160,16 +160,12 @@ export function isIndexPath(path: string): boolean {
   return indexed.test(path);
 }
 
-/** Directory in a local UFS's root for the records of Weir's changes to files with several hard links. */
-export const linksDirectory = `${temporaryPrefix}links`;
-
 /** Directories in a mount's UFS root that only the workers' user may enter. */
 export const privateDirectories = [
   unlinkedDirectory,
   stagingDirectory,
   logsDirectory,
   indexesDirectory,
-  linksDirectory,
 ];
 
 /**

@@ -62,7 +62,6 @@ const calls: { readonly [Name in CallName]: CallTraits<Name> } = {
   createFiles: { kind: "upload", verb: `write ${batch}`, controlAt: 1, fallback: () => [] },
   mkdir: { kind: "change", verb: "make directory", controlAt: 2 },
   link: { kind: "change", verb: "make hard link", controlAt: 2, fallback: () => undefined },
-  examineCtime: { kind: "change", verb: "stat", fallback: () => undefined },
   forgetReplaced: { kind: "change", verb: "delete the previous version of" },
   setClientProperties: {
     kind: "change",

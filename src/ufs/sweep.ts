@@ -6,7 +6,6 @@
  *
  *   After .weir-tmp-         Purpose                           An old one is deleted
  *   digits, write-*, probe   a write in progress; a test       always
- *   links/*                  own changes of a hard link        always
  *   renames/*                a rename's checkpoint             always
  *   old-*                    the base of a retriable upload    unless its file awaits write-back
  *   former/*                 previous fingerprints             if the object is gone or replaced
@@ -33,7 +32,6 @@ import {
   isLogPath,
   isStagingPath,
   isUnlinkedPath,
-  linksDirectory,
   probeOwner,
   temporaryPrefix,
 } from "../lib/reserved-names.ts";
@@ -59,7 +57,6 @@ export interface HiddenFiles {
 
 /** Returns "scratch" for a file that only its writer needs, and "tracked" for invariant 3. */
 export function hiddenKindOf(directory: string, name: string): "scratch" | "tracked" | undefined {
-  if (directory === linksDirectory) return "scratch";
   const path = joinPath(directory, name);
   if (isStagingPath(path) && name.endsWith(`.${probeOwner}`)) return "scratch";
   if (isStagingPath(path) || isUnlinkedPath(path) || isLogPath(path) || isIndexPath(path))

@@ -77,6 +77,11 @@ export interface OperationControl {
    * only if no attempt has reached that position before.
    */
   readonly onProgress?: ((position?: number) => void) | undefined;
+  /**
+   * Called if a file that is deleted or renamed stays at its path, although the call succeeds. Another
+   * program has written it just before the last request.
+   */
+  readonly onSpared?: (() => void) | undefined;
 }
 
 /** A precondition: the required fingerprint, null for "must not exist", undefined for no check. */
@@ -121,21 +126,6 @@ export interface CtimeCondition {
    * another hard link keeps its bytes. A write in place makes no such exceptions.
    */
   readonly isExact?: boolean | undefined;
-  /** Weir may have changed the ctime through another name. If no record can tell, that is assumed. */
-  readonly hasUnknownLinks?: boolean | undefined;
-}
-
-/** Why a local file has a later ctime than the known one (local/link-records.ts). */
-export interface CtimeVerdict {
-  /**
-   * - `weir`: only Weir's own changes, all recorded.
-   * - `outside`: an earlier operation has found a change that was not Weir's.
-   * - `unrecorded`: an outside change, or one that Weir has made while the file had a single link.
-   * - `unknown`: records could not be written.
-   */
-  readonly cause: "weir" | "outside" | "unrecorded" | "unknown";
-  /** This name may be removed, because another keeps the bytes. */
-  readonly hasOtherName: boolean;
 }
 
 /**
@@ -327,9 +317,11 @@ export interface CreateOptions extends OperationControl {
 export interface MkdirOptions extends Conditional {
   /**
    * Null makes an object store fail with `Conflict` if the directory has a marker. It may then overlook
-   * a file of the same name.
+   * a file of the same name. A local UFS fails if the directory exists.
    */
   readonly expected?: Expected;
+  /** Another program may be creating the same marker, so every kind of server gets the condition. */
+  readonly isContested?: boolean | undefined;
 }
 
 export interface LinkOptions extends Conditional {
@@ -466,14 +458,6 @@ export interface UnderFileSystem {
    * the version `base`. That write may have been interrupted.
    */
   isEditOf?(path: string, versions: { base: string; now: string }): Promise<boolean | undefined>;
-  /**
-   * Explains why a local file's ctime is later than that of the fingerprint `known`. With `marks`, records
-   * a change that was not Weir's, so that later operations find it behind their own.
-   */
-  examineCtime?(
-    path: string,
-    options: { known: string; marks: boolean },
-  ): Promise<CtimeVerdict | undefined>;
   /** Returns an object's or marker's properties without Weir's own; undefined if it is missing. */
   clientPropertiesOf?(path: string, of: Move["of"]): Promise<FoundProperties | undefined>;
   /**

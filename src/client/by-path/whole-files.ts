@@ -145,7 +145,7 @@ async function writeChunks(
  * Creates an unnamed temporary file, like O_TMPFILE, for content that will be published at `location`.
  */
 export function createUnnamed(
-  { inodes, owner }: Paths,
+  { inodes, owner }: Pick<Paths, "inodes" | "owner">,
   { parent, name, below = [] }: RelativePath,
   {
     mode = 0o644,

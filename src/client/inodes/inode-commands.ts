@@ -185,6 +185,28 @@ export abstract class InodeCommands extends InodeMetadata {
     return status;
   }
 
+  /** Whether the cluster has `putMarkerConditionally`. Known once the session has sent a command. */
+  get putsMarkersConditionally(): boolean {
+    return this.#session.clusterVersion >= 18;
+  }
+
+  /**
+   * See the command `putMarkerConditionally`. Returns the directory's status from before the write.
+   * @throws WeirError `VersionConflict` if the condition fails in Weir, `Conflict` if it fails in the UFS
+   */
+  async putMarkerConditionally(
+    location: Required<RelativePath>,
+    options: Omit<CommandOf<"putMarkerConditionally">, "kind" | keyof RelativePath>,
+  ): Promise<FileStatus> {
+    const { parent, name, below } = location;
+    const operation = `Cannot write "${below.at(-1) ?? name}/"`;
+    const command = { kind: "putMarkerConditionally", parent, name, below, ...options } as const;
+    const { status, index } = await this.#execute(command, operation);
+    this.#invalidateName(parent, name, index);
+    await this.#untilApplied(options.inode, location, operation, status.inode);
+    return status;
+  }
+
   /** See the command `unlinkConditionally`. `receipt` is its unnamed file. */
   async unlinkConditionally(
     location: ParentAndName,
@@ -210,10 +232,11 @@ export abstract class InodeCommands extends InodeMetadata {
     inode: InodeId,
     location: ParentAndName,
     operation: string,
+    changed = inode,
   ): Promise<FileStatus> {
     const poll = () => this.read(masterApi.awaitConditional, { inode });
     const { status, appliedIndex } = await untilApplied(poll, this.limits, operation);
-    this.cache.invalidateStatus(inode, appliedIndex);
+    this.cache.invalidateStatus(changed, appliedIndex);
     this.#invalidateName(location.parent, location.name, appliedIndex);
     return status;
   }

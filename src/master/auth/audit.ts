@@ -148,10 +148,11 @@ function targetOf(reader: PointReader, fields: Fields): Fields {
     (list as (Fields | number)[] | undefined)
       ?.slice(0, 32)
       .map((item) => (typeof item === "number" ? pathAt(item) : targetOf(reader, item)));
-  const below =
-    fields["kind"] === "publish" || fields["kind"] === "putMarker"
-      ? (fields["below"] as string[] | undefined)
-      : undefined;
+  const below = ["publish", "putMarker", "putMarkerConditionally"].includes(
+    fields["kind"] as string,
+  )
+    ? (fields["below"] as string[] | undefined)
+    : undefined;
   const entry = pathAt(parent, below ? [name as string, ...below].join("/") : name);
   const source = pathAt(inode ?? directory) ?? pathAt(fields["sourceParent"], fields["sourceName"]);
   const given = (options ?? set) as Fields | undefined;

@@ -71,6 +71,7 @@ const keyPrefixes = [
   ...codeTables,
   "compact/",
   "conflict/",
+  "ctimes/",
   "datapolicy/",
   "derivedid/",
   "dirbelow/",
@@ -209,6 +210,7 @@ export class StateCheck {
     yield passOver(["base/", "conflict/"], (table, key, value) => {
       tables.ufsName(table, key, value);
     });
+    yield passOver(["ctimes/"], (_, key, value) => tables.ctimes(key, value));
     yield passOver(["abandoned/"], (_, key, value) => tables.abandonedWrite(key, value));
     yield passOver(["derivedid/"], (_, key, value) => tables.derivedId(key, value));
     yield passOver(["user/"], (_, key, value) => tables.user(key, value));

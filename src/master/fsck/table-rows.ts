@@ -12,6 +12,7 @@ import type { CheckName } from "../../rpc/protocol/fsck-items.ts";
 import { isMove } from "../state/core/op-queries.ts";
 import { contention } from "../state/directory-leases/bans.ts";
 import { leaseSummary } from "../state/directory-leases/table.ts";
+import { ctimeRow } from "../state/writeback/ctime-records.ts";
 import { conditionalWrites, type ConditionalWrite } from "../state/writeback/reserved-entries.ts";
 import { joinedHost, storedJoinTokens } from "../../rpc/protocol/hosts.ts";
 import { indexParts, type Totals } from "../../rpc/protocol/data-sets.ts";
@@ -116,6 +117,10 @@ export class TableRows {
       this.#report("mounts", `row ${formatKey(key)}`, "belongs to no data set", "no such row");
     rows.clear();
     this.#builds.clear();
+  }
+
+  ctimes(key: string, value: Uint8Array): void {
+    recordOf(this.#context, ctimeRow, key, value);
   }
 
   abandonedWrite(key: string, value: Uint8Array): void {

@@ -22,7 +22,6 @@ import { type InodeId, type LineageId, type MountId, rootMountId } from "../../l
 import {
   indexesDirectory,
   isOwnedBy,
-  linksDirectory,
   logsDirectory,
   notesDirectory,
   renamesDirectory,
@@ -33,7 +32,7 @@ import {
   uploaderOf,
   uploadsDirectory,
 } from "../../lib/reserved-names.ts";
-import { anyLayer, capabilitiesOf } from "../../lib/ufs-capabilities.ts";
+import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { keptAttempts } from "../../rpc/protocol/lineage/saved-files.ts";
 import { type MountTarget, unmountedId } from "../../rpc/protocol/tasks.ts";
 import type { StateEvent } from "../state/context/context.ts";
@@ -224,8 +223,6 @@ export class LeftoverSweeper {
       await this.#sweep(id, stagingDirectory, (names) => this.#judgeStaging(names));
       await this.#sweep(id, unlinkedDirectory, (names) => this.#judgeUnlinked(names));
       await this.#sweep(id, renamesDirectory, () => keepAll);
-      if (anyLayer(mount, (can) => can.hasCtimeFingerprint))
-        await this.#sweep(id, linksDirectory, () => keepAll);
     }
     await this.#sweep(rootMountId, logsDirectory, (names) => this.#judgeLogs(names));
     await this.#sweep(rootMountId, indexesDirectory, (names) => this.#judgeIndexes(names));

@@ -48,6 +48,7 @@ import { recordDisks } from "./mounts/disks.ts";
 import { expireMount } from "./mounts/sync-interval.ts";
 import { link, rename } from "./commands/namespace/entries.ts";
 import { setAttributes } from "./commands/namespace/attributes.ts";
+import { recordCtimes } from "./writeback/ctime-records.ts";
 import { markPrefixes } from "./writeback/markers.ts";
 import {
   putMarker,
@@ -93,6 +94,7 @@ import {
   revokeDirectories,
 } from "./directory-leases/commands.ts";
 import { setProperties } from "./writeback/properties.ts";
+import { putMarkerConditionally } from "./commands/writeback/conditional-markers.ts";
 import { unlinkConditionally } from "./commands/writeback/conditional-writes.ts";
 import { type Check, describe, type Descriptor, type UfsChecks } from "./command-descriptor.ts";
 import { admins, readers, type Roles, users, writers } from "./access/roles.ts";
@@ -213,6 +215,17 @@ const clientTable: Table<ClientCommand["kind"]> = {
     claims: reservationClaims,
   }),
   putMarker: describe(putMarker, writers, entry, "quota", "noScan", createsName),
+  putMarkerConditionally: describe(
+    putMarkerConditionally,
+    writers,
+    inodeAndEntry,
+    "quota",
+    "noScan",
+    {
+      ...createsName,
+      claims: reservationClaims,
+    },
+  ),
   link: describe(link, writers, inodeAndEntry, "quota", "noScan", {
     revalidates(check, command) {
       if (!isDeferred(command)) check.expiredName(command);
@@ -396,6 +409,7 @@ const leaderTable: Table<Exclude<Kind, ClientCommand["kind"]>> = {
   markIndexDamaged: describe(markIndexDamaged, "leader", "noInodes", "noQuota", "noScan"),
   dropGeneration: describe(dropGeneration, "leader", "noInodes", "noQuota", "noScan"),
   dropHiddenEntries: describe(dropHiddenEntries, "leader", "noInodes", "noQuota", "noScan"),
+  recordCtimes: describe(recordCtimes, "leader", "noInodes", "noQuota", "noScan"),
   recordDisks: describe(recordDisks, "leader", "noInodes", "noQuota", "noScan"),
   expireMount: describe(expireMount, "leader", "noInodes", "noQuota", "noScan", {
     claims: (reader, { mount }) => {

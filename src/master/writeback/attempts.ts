@@ -40,6 +40,7 @@ import { givesWay } from "./ufs-space.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { policies } from "../../lib/retry/policies.ts";
 import type { MountProgress, AttemptOptions } from "./attempts/context.ts";
+import { runWriteback } from "./attempts/ctime-relay.ts";
 import { AttemptOutcomes } from "./attempts/outcomes.ts";
 
 /** Maximum write-back results per log entry. Kept small, because applying blocks the event loop. */
@@ -111,7 +112,7 @@ export class WritebackAttempts {
   /** Runs one operation. Never rejects. */
   async execute(pending: PendingWriteback): Promise<void> {
     const { op } = pending;
-    const { reader, dispatcher, leaderTerm, layoutOf } = this.#options;
+    const { reader, leaderTerm, layoutOf } = this.#options;
     const cancel = new AbortController();
     pending.cancel = cancel;
     pending.beganMs = this.#options.clock.monotonicMs();
@@ -170,7 +171,8 @@ export class WritebackAttempts {
       // waited for a worker behind the running uploads, the chain would grow faster than it shrinks.
       const isExpedited =
         pending.isExpedited || (pending.rank < op.id && op.action.kind !== "persist");
-      const result = await dispatcher.run(
+      const result = await runWriteback(
+        this.#options,
         {
           kind: "writebackOp",
           op: op.id,
@@ -180,7 +182,7 @@ export class WritebackAttempts {
           directories: knownDirectoriesOf(reader, [op]),
         },
         { prefer, urgent: false, isExpedited, cancel: cancel.signal },
-        leaderTerm.signal,
+        { isUnpinned: rotates && pending.errorCode === "Unavailable" },
       );
       if (result.kind !== "ufsDone") {
         throw failureOf(result, `Cannot ${verbs[op.action.kind]} "${pathsOf(op)[0] ?? ""}"`);
@@ -295,7 +297,7 @@ export class WritebackAttempts {
   }
 
   async #delete(queue: MountProgress, files: readonly PendingWriteback[]): Promise<void> {
-    const { reader, dispatcher, leaderTerm } = this.#options;
+    const { reader, leaderTerm } = this.#options;
     const [first] = files;
     const mount = first && mountOf(reader, first.op.mountId);
     if (mount === undefined || files.length === 1) {
@@ -305,10 +307,10 @@ export class WritebackAttempts {
     try {
       const objects = files.map(({ op }) => ({ op: op.id, ...objectOf(this.#options, op) }));
       const action = { kind: "deleteFiles", files: objects } as const;
-      const result = await dispatcher.run(
+      const result = await runWriteback(
+        this.#options,
         { kind: "writebackOp", op: first!.op.id, mount: mountTargetOf(mount), action },
         { urgent: false },
-        leaderTerm.signal,
       );
       if (result.kind !== "ufsDone")
         throw failureOf(result, `Cannot delete "${objects[0]!.path}" and others`);
@@ -346,7 +348,7 @@ export class WritebackAttempts {
 
   /** Deletes objects ahead of their operations, which wait meanwhile. Never rejects. */
   async executeEarly({ writeback }: MountProgress, batch: readonly EarlyDelete[]): Promise<void> {
-    const { reader, dispatcher, leaderTerm } = this.#options;
+    const { reader } = this.#options;
     const { op } = batch[0]!.pending;
     for (const { pending } of batch) {
       writeback.untriedDeletes.delete(pending);
@@ -354,9 +356,10 @@ export class WritebackAttempts {
     }
     const action = { kind: "deleteFiles", files: batch.map(({ file }) => file) } as const;
     const mount = mountTargetOf(mountOf(reader, op.mountId)!);
-    const result = await dispatcher
-      .run({ kind: "writebackOp", op: op.id, mount, action }, { urgent: false }, leaderTerm.signal)
-      .catch(() => undefined);
+    const task = { kind: "writebackOp", op: op.id, mount, action } as const;
+    const result = await runWriteback(this.#options, task, { urgent: false }).catch(
+      () => undefined,
+    );
     if (result?.kind === "ufsDone") this.#outcomes.noteSpace(op, action, result);
     for (const { pending } of batch) {
       if (!writeback.isCurrent(pending)) continue;
@@ -376,20 +379,17 @@ export class WritebackAttempts {
     const { path, layout } = action;
     const fingerprint = replacedSource(layout, path);
     if (fingerprint === undefined) return;
-    const { dispatcher, logger, leaderTerm } = this.#options;
+    const { logger } = this.#options;
     const forget: UfsAction = { kind: "forgetReplaced", path, fingerprint };
-    dispatcher
-      .run(
-        { kind: "writebackOp", op: op.id, mount: mountTargetOf(mount), action: forget },
-        { urgent: false },
-        leaderTerm.signal,
-      )
-      .catch((thrown: unknown) => {
+    const task = { kind: "writebackOp", op: op.id, mount: mountTargetOf(mount) } as const;
+    runWriteback(this.#options, { ...task, action: forget }, { urgent: false }).catch(
+      (thrown: unknown) => {
         logger.debug(
           { op: op.id, error: String(thrown) },
           "cannot clean up a replaced object in the UFS",
         );
-      });
+      },
+    );
   }
 }
 

@@ -26,6 +26,7 @@ import {
   laterVersion,
   type WritebackWork,
 } from "./task-builder.ts";
+import { runWriteback } from "./attempts/ctime-relay.ts";
 import { sourceOf } from "../state/core/file-states.ts";
 
 /**
@@ -152,7 +153,7 @@ function byWorker(prepared: readonly Prepared[]): Share[] {
 }
 
 async function run({ members, prefer }: Share, options: BatchOptions): Promise<void> {
-  const { reader, dispatcher, leaderTerm } = options;
+  const { reader } = options;
   const left = new Set(members.map(({ pending }) => pending));
   const oldest = members[0]!.pending.op;
   const mount = mountOf(reader, oldest.mountId);
@@ -164,10 +165,10 @@ async function run({ members, prefer }: Share, options: BatchOptions): Promise<v
     }));
     const ops = members.map(({ pending }) => pending.op);
     const directories = knownDirectoriesOf(reader, ops);
-    const result = await dispatcher.run(
+    const result = await runWriteback(
+      options,
       { kind: "writebackOp", mount: mountTargetOf(mount), ...first!, others, directories },
       { prefer, urgent: false },
-      leaderTerm.signal,
     );
     if (result.kind !== "ufsDone" || result.batch?.length !== members.length) {
       throw failureOf(result, `Cannot write back "${targetPathOf(oldest)}" and others`);

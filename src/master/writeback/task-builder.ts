@@ -66,6 +66,7 @@ export async function workOf(
   const { action } = op;
   const { reader } = context;
   const base = baseForTask(reader, sourceNameOf(op));
+  const isConditional = clusterOf(reader)!.version >= 18 ? op.isConditional : undefined;
   switch (action.kind) {
     case "persist": {
       const atStart = inodeOf(reader, action.inode);
@@ -124,6 +125,7 @@ export async function workOf(
         keepsMarker: action.keepsMarker,
         ...(action.directory && { directory: action.directory }),
         ...objectOf(context, op),
+        ...(isConditional && { isConditional }),
       });
     }
     case "rename": {
@@ -152,11 +154,20 @@ export async function workOf(
         ...(of === "directory" && { commitMarkers: nearestValue(reader, inode, "commitMarkers") }),
         replacedProperties: propertiesOver(targetBase, action.replacedProperties),
         targetBase,
+        ...(isConditional && { isConditional }),
       });
     }
     case "mkdir": {
       const { path, rights, mtime, hasMarker, isExclusive } = action;
-      return anywhere({ kind: "mkdir", path, rights, mtime, hasMarker, isExclusive });
+      return anywhere({
+        kind: "mkdir",
+        path,
+        rights,
+        mtime,
+        hasMarker,
+        isExclusive,
+        ...(isConditional && { isConditional }),
+      });
     }
     case "symlink": {
       const link = inodeOf(reader, action.inode);

@@ -3,7 +3,7 @@
  * path walk and are unaffected by concurrent renames of ancestors.
  */
 import type { TreeOpId, WritebackOpId } from "../../lib/ids.ts";
-import { fieldSince } from "../../lib/codec/additions.ts";
+import { fieldSince, variantSince } from "../../lib/codec/additions.ts";
 import {
   appended,
   boolean,
@@ -142,6 +142,25 @@ export const clientCommands = {
     exclusive: boolean,
     properties: clientProperties,
   }),
+  /**
+   * Like `putMarker`, but the UFS decides first whether there is a marker. `inode` is an unnamed file of
+   * the session, which records the outcome as for `unlinkConditionally`.
+   */
+  putMarkerConditionally: returning(
+    ["status"],
+    variantSince(18, {
+      inode,
+      parent: inode,
+      name,
+      below: list(name),
+      uid: unsigned(),
+      /** Whether the marker must be missing. Otherwise it must exist. */
+      exclusive: boolean,
+      properties: clientProperties,
+      /** The permissions that a new directory may have at most. */
+      maxMode: optional(unsigned()),
+    }),
+  ),
   link: returning(["status"], { inode, parent: inode, name, seenAt }),
   /**
    * Removes a directory entry. The client sets `held` if it still has the file open; the data is

@@ -77,7 +77,7 @@ export const baseVersion = struct({
   linkTo: fieldSince(18, struct({ path: name, fingerprint: text })),
   /**
    * This local file had hard links that Weir has not loaded as the same inode. Changes through those alter
-   * its ctime, and only a record in the UFS tells of them (ufs/local/link-records.ts).
+   * its ctime, and only the file's record tells of them (lib/own-ctimes.ts).
    */
   hasUnknownLinks: fieldSince(18, boolean),
   /**

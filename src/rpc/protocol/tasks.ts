@@ -19,6 +19,7 @@ import {
   unsigned,
   word,
 } from "../../lib/codec/schema.ts";
+import { ctimeRecord } from "../../lib/own-ctimes.ts";
 import { rights } from "./acls.ts";
 import { localDisks } from "./disks.ts";
 import { knownDirectory } from "./conflicts.ts";
@@ -131,6 +132,8 @@ export const task = union({
     parents: appended(list(rights)),
     /** The directories above all targets. Nothing is created in one that has been replaced. */
     directories: appended(list(knownDirectory)),
+    /** In a local UFS: the stored records of the task's files. The result then has the new ones. */
+    ctimes: fieldSince(18, list(ctimeRecord)),
   },
   /** Uploads one block file, described by `layout`, to a temporary (staging) object in the UFS. */
   stage: { taskId: unsigned(), mount: mountTarget, path: name, layout: fileLayout },

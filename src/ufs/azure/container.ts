@@ -217,12 +217,21 @@ export class Container extends ObjectStore {
     return reported(written, control);
   }
 
-  async delete(key: string, operation: string, fingerprint?: string): Promise<void> {
+  async delete(
+    key: string,
+    operation: string,
+    fingerprint?: string,
+    onRefused?: () => void,
+  ): Promise<void> {
     const blob = blobAt(this.#client, key, operation);
     await request(operation, undefined, (options) =>
       blob
         .delete({ ...options, conditions: ifMatch(fingerprint) })
-        .catch(ignoreServiceCodes("BlobNotFound", "ConditionNotMet")),
+        .catch(ignoreServiceCodes("BlobNotFound"))
+        .catch((thrown: unknown) => {
+          ignoreServiceCodes("ConditionNotMet")(thrown);
+          onRefused?.();
+        }),
     );
   }
 

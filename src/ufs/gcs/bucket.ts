@@ -261,7 +261,12 @@ export class GcsBucket extends ObjectStore {
     });
   }
 
-  async delete(key: string, operation: string, fingerprint?: string): Promise<void> {
+  async delete(
+    key: string,
+    operation: string,
+    fingerprint?: string,
+    onRefused?: () => void,
+  ): Promise<void> {
     const call = { operation };
     const ifGenerationMatch =
       fingerprint === undefined
@@ -274,7 +279,10 @@ export class GcsBucket extends ObjectStore {
         { method: "DELETE", path: this.#api.pathOf(key, call), query: { ifGenerationMatch } },
         call,
       )
-      .then(discard, undefinedOn("NotFound", "Stale"));
+      .then(discard, (thrown: unknown) => {
+        if (hasCode(thrown, "Stale")) onRefused?.();
+        else if (!hasCode(thrown, "NotFound")) throw thrown;
+      });
   }
 
   override pruneDirectories(key: string, control: OperationControl, operation: string) {

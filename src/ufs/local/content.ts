@@ -14,7 +14,7 @@ import { type Anchor, temporaryName } from "./anchor.ts";
 import { conflictError, requireExpected } from "../conditions.ts";
 import { requirePermit, refuseIfAborted } from "../errors.ts";
 import { applyToHandle } from "./attributes.ts";
-import type { LinkRecords } from "./link-records.ts";
+import { ownChanges, presentOf } from "./own-changes.ts";
 import { keepReplaced } from "./replaced.ts";
 import {
   areOfOneFile,
@@ -96,7 +96,8 @@ export async function* readOpened(
 interface ReplaceOptions extends WriteOptions {
   readonly inPlace?: boolean;
   readonly hiddenKey: HiddenKey | undefined;
-  readonly links: LinkRecords;
+  /** The URI of the UFS. */
+  readonly uri: string;
 }
 
 /** Writes and syncs a temporary file, then renames it into place. Returns its fingerprint. */
@@ -108,7 +109,7 @@ export async function replaceFile(
 ): Promise<string> {
   const { anchor } = place;
   const { name } = splitPath(place.path);
-  const { expected, links } = options;
+  const { expected, uri } = options;
   // With `inPlace`, write directly under the final name. This is used for hidden files that hold
   // data spilled from a full cache, so that cleanup after a crash can find them by name.
   const hidden = anchor.child(options.inPlace === true ? name : temporaryName());
@@ -128,9 +129,9 @@ export async function replaceFile(
     // If the only other link is the one that this write has retained, that has changed the ctime.
     const old = options.retainAt !== undefined && found?.stat.nlink === 2n ? undefined : found;
     // The check in `publish` cannot do this, because keeping the file changes its ctime.
-    if (old && (await links.mayLoseRewrite(old, expected!, options)))
+    if (old && (await ownChanges.mayLoseRewrite(presentOf(uri, old), expected!, options)))
       throw conflictError(operation);
-    await links.changing([old], async () => {
+    await ownChanges.changing([old], async () => {
       await keepReplaced(anchor, name, options.keeps);
       await publish(hidden, { anchor, name }, options, operation);
     });

@@ -9,17 +9,16 @@ import { type Anchor, temporaryName } from "./anchor.ts";
 import type { LocalDisks } from "./disks.ts";
 import { BatchThreads } from "./batch-threads.ts";
 import { requirePermit } from "../errors.ts";
-import { LinkRecords } from "./link-records.ts";
 import type { LocalChanges } from "./removal.ts";
 import { OwnedDirectories } from "./owned-directories.ts";
 import { internalComponentsOf, splitPath } from "../paths.ts";
+import { conflictError } from "../conditions.ts";
 import type { OperationControl } from "../types.ts";
 import { isKeptPath, isPrivateDirectory } from "../../lib/reserved-names.ts";
 import { isWithin } from "./boundary.ts";
 
 export class LocalDirectories {
   readonly disks: LocalDisks;
-  readonly links = new LinkRecords(this);
   readonly #owned = new OwnedDirectories();
   readonly #threads = new BatchThreads();
   /** Paths below the root that must be neither shown nor changed. */
@@ -138,7 +137,10 @@ export class LocalDirectories {
   async make(
     path: string,
     operation: string,
-    control: OperationControl & { readonly mode?: number | undefined },
+    control: OperationControl & {
+      readonly mode?: number | undefined;
+      readonly isExclusive?: boolean;
+    },
   ): Promise<void> {
     const { parent, name } = splitPath(path);
     await this.changing(parent, operation, async (anchor) => {
@@ -150,6 +152,7 @@ export class LocalDirectories {
       } catch (thrown) {
         const exists = (thrown as NodeJS.ErrnoException).code === "EEXIST";
         if (!exists || !(await lstat(host)).isDirectory()) throw thrown;
+        if (control.isExclusive === true) throw conflictError(operation);
       }
     });
   }
@@ -160,7 +163,7 @@ export class LocalDirectories {
       changing: (path, use) => this.changing(path, operation, use),
       operation,
       threads: this.#threads,
-      links: this.links,
+      uri: this.disks.uri,
     };
   }
 }

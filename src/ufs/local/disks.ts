@@ -30,7 +30,7 @@ const renumbering = /^(fuse.*|virtiofs|9p|vboxsf|overlay|vfat|msdos|exfat|cifs|s
 const hasBirthTimes = statSync("/proc", { throwIfNoEntry: false })?.birthtimeMs === 0;
 
 export class LocalDisks {
-  readonly #uri: string;
+  readonly uri: string;
   readonly #root: string;
   /** Longest path first. */
   readonly #known: readonly LocalDisk[];
@@ -39,7 +39,7 @@ export class LocalDisks {
 
   /** `root` is the UFS's real path, in latin1. */
   constructor(ufs: { readonly uri: string; readonly root: string }, known: readonly LocalDisk[]) {
-    this.#uri = ufs.uri;
+    this.uri = ufs.uri;
     this.#root = ufs.root;
     this.#known = hasDescriptorPaths ? known.toSorted((a, b) => b.path.length - a.path.length) : [];
   }
@@ -121,7 +121,7 @@ export class LocalDisks {
     const own = await stat(anchor.self, { bigint: true });
     const top = await stat(mountPoint, { bigint: true }).catch(() => own);
     return {
-      uri: this.#uri,
+      uri: this.uri,
       path,
       type,
       mountPoint,

@@ -16,7 +16,7 @@ const cannotRetainCodes = new Set([
 ]);
 
 /**
- * Runs a step of keeping a deleted file or a record, and returns false if it is refused. On a full disk,
+ * Runs a step of keeping a deleted file, and returns false if it is refused. On a full disk,
  * the hidden name may need a block that only this delete can free. So only a file that is known to
  * have readers (`must`) waits for space.
  */

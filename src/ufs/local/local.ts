@@ -38,16 +38,9 @@ import { createFiles } from "./batch-create.ts";
 import { removeFiles } from "./batch-delete.ts";
 import { readIntendedOwner, exportProperties } from "./xattrs.ts";
 import { LocalListing } from "./listing.ts";
+import { ownChanges } from "./own-changes.ts";
 import { sweepDirectory } from "./sweep.ts";
-import {
-  areOfOneFile,
-  entryOf,
-  findEntry,
-  fingerprintOf,
-  type Found,
-  hasLinks,
-  sizeOf,
-} from "./stat.ts";
+import { areOfOneFile, entryOf, findEntry, fingerprintOf, type Found, sizeOf } from "./stat.ts";
 import { dropReplaced, moveReplaced, openVersion, replacedPlace } from "./replaced.ts";
 import { isNearlyFull, isPresent, retainRenameTarget, removeEmpty, removeFile } from "./removal.ts";
 import {
@@ -64,13 +57,13 @@ import {
 import type {
   Conditional,
   CreateOptions,
-  CtimeVerdict,
   NewFile,
   FileDeleteResult,
   FileToRemove,
   OperationControl,
   LinkOptions,
   LocalDisk,
+  MkdirOptions,
   Move,
   PortableProperties,
   ReadOptions,
@@ -237,19 +230,6 @@ export class LocalFileSystem implements UnderFileSystem {
       .then((isEdit) => isEdit === true);
   }
 
-  examineCtime(
-    path: string,
-    options: { known: string; marks: boolean },
-  ): Promise<CtimeVerdict | undefined> {
-    const examine = async (_: Buffer, anchor: Anchor) => {
-      const file = await findEntry({ anchor, path });
-      return file && this.#directories.links.examine(file, options);
-    };
-    return this.#directories
-      .at(path, cannot(this, "stat", path), examine)
-      .catch(undefinedOn("NotFound", "NotDirectory"));
-  }
-
   async *read(path: string, options: ReadOptions): AsyncIterable<Uint8Array> {
     const operation = cannot(this, "read", path);
     const openAt = (at: Buffer) => openRegular(at, operation);
@@ -295,18 +275,17 @@ export class LocalFileSystem implements UnderFileSystem {
     const { parent, name } = this.#target(path, operation);
     await this.#directories.makeParents(parent, operation, options);
     return this.#directories.changing(parent, operation, async (anchor) => {
-      const { links } = this.#directories;
       if (options.retainAt !== undefined) {
         const old = await findEntry({ anchor, path });
         requireExpected(options.expected, old && fingerprintOf(old.stat), operation);
         const unlinked = { path: options.retainAt, must: true };
-        await links.changing([old], () =>
+        await ownChanges.changing([old], () =>
           retainRenameTarget(this.#directories.changes(operation), anchor.child(name), unlinked),
         );
       }
       const placing = {
         ...options,
-        links,
+        uri: this.uri,
         hiddenKey: this.#hiddenKey,
         inPlace: isStagingPath(path),
       };
@@ -336,9 +315,7 @@ export class LocalFileSystem implements UnderFileSystem {
     await this.#directories.changing(parent, operation, async (anchor) => {
       const previous = await findEntry(replacedPlace({ anchor, path }));
       if (previous === undefined) return;
-      await this.#directories.links.changing([previous], () =>
-        dropReplaced(anchor, name, fingerprint),
-      );
+      await ownChanges.changing([previous], () => dropReplaced(anchor, name, fingerprint));
     });
   }
 
@@ -414,22 +391,25 @@ export class LocalFileSystem implements UnderFileSystem {
             findEntry(replacedPlace(place)),
             options.expected ? findEntry({ anchor: targetAnchor, path: to }) : undefined,
           ]);
-          await changes.links.changing([linked, previous, replaced], async () => {
-            requirePermit(options, operation);
-            if (unlinked !== undefined) {
-              await check(replaced);
-              await retainRenameTarget(changes, next, unlinked);
-            }
-            // Weir may keep the file's previous version under a hidden name. Move the previous
-            // version first: a retry that finds the file already renamed would skip this step.
-            if (previous !== undefined)
-              await moveReplaced([sourceAnchor, source.name], [targetAnchor, target.name]);
-            await check();
-            requirePermit(options, operation);
-            // On a file system that ignores case, two spellings of one name would pass for two links.
-            const mayBeLinked = linked !== undefined && !isSameSpelling(from, to);
-            await (mayBeLinked && (await areLinked(old, next)) ? unlink(old) : rename(old, next));
-          });
+          await ownChanges.changing(
+            [linked && { ...linked, movedTo: next }, previous, replaced],
+            async () => {
+              requirePermit(options, operation);
+              if (unlinked !== undefined) {
+                await check(replaced);
+                await retainRenameTarget(changes, next, unlinked);
+              }
+              // Weir may keep the file's previous version under a hidden name. Move the previous
+              // version first: a retry that finds the file already renamed would skip this step.
+              if (previous !== undefined)
+                await moveReplaced([sourceAnchor, source.name], [targetAnchor, target.name]);
+              await check();
+              requirePermit(options, operation);
+              // On a file system that ignores case, two spellings of one name would pass for two links.
+              const mayBeLinked = linked !== undefined && !isSameSpelling(from, to);
+              await (mayBeLinked && (await areLinked(old, next)) ? unlink(old) : rename(old, next));
+            },
+          );
           await syncPath(targetAnchor.self);
           if (source.parent !== target.parent) await syncPath(sourceAnchor.self);
         }),
@@ -440,18 +420,18 @@ export class LocalFileSystem implements UnderFileSystem {
     return done();
   }
 
-  async mkdir(
-    path: string,
-    attributes?: UfsAttributes,
-    control: OperationControl = {},
-  ): Promise<void> {
+  async mkdir(path: string, attributes?: UfsAttributes, control: MkdirOptions = {}): Promise<void> {
     const operation = cannot(this, "make directory", path);
     rejectExchangePath(path, operation);
     const { parent } = this.#target(path, operation);
     await this.#directories.makeParents(parent, operation, control);
     // Keep the directory private until it has its owner and ACLs.
     const mode = attributes?.mode === undefined ? undefined : unfinishedDirectoryMode;
-    await this.#directories.make(path, operation, { ...control, mode });
+    await this.#directories.make(path, operation, {
+      ...control,
+      mode,
+      isExclusive: control.expected === null,
+    });
     if (attributes === undefined) return;
     await this.#directories.at(path, operation, (host) =>
       applyToEntry(host, attributes, (stat) => {
@@ -476,7 +456,7 @@ export class LocalFileSystem implements UnderFileSystem {
           if (!stat.isSymbolicLink()) throw replacedError(operation);
         });
         const old = present?.hostFile === undefined ? undefined : await findEntry({ anchor, path });
-        await this.#directories.links.changing([old], () =>
+        await ownChanges.changing([old], () =>
           publish(hidden, { anchor, name }, control, operation),
         );
       } catch (thrown) {
@@ -495,18 +475,15 @@ export class LocalFileSystem implements UnderFileSystem {
     const operation = cannot(this, "make hard link", path);
     rejectExchangePath(path, operation);
     const { parent, name } = this.#target(path, operation);
-    const source = await this.stat(from);
-    if (source === undefined) return undefined;
+    if ((await this.stat(from)) === undefined) return undefined;
     await this.#directories.makeParents(parent, operation, options);
     return this.#directories.at(from, operation, (host, sourceAnchor) =>
       this.#directories.changing(parent, operation, async (anchor) => {
-        const files = await Promise.all([
-          source.hostFile === undefined
-            ? undefined
-            : findEntry({ anchor: sourceAnchor, path: from }),
+        const [source, replaced] = await Promise.all([
+          findEntry({ anchor: sourceAnchor, path: from }),
           options.expected ? findEntry({ anchor, path }) : undefined,
         ]);
-        return this.#directories.links.changing(files, () =>
+        return ownChanges.changing([source && { ...source, getsLink: true }, replaced], () =>
           linkFile(host, { anchor, name }, options, operation),
         );
       }),
@@ -529,8 +506,8 @@ export class LocalFileSystem implements UnderFileSystem {
     return this.#directories.at(path, operation, (host, anchor) =>
       withEntry(host, async (entry) => {
         const stat = await entry.stat();
-        const changed = await this.#directories.links.changing([{ anchor, path, stat }], () =>
-          applyToOpenEntry(entry, attributes, check, hasLinks(stat) ? undefined : stat),
+        const changed = await ownChanges.changing([{ anchor, path, stat }], () =>
+          applyToOpenEntry(entry, attributes, check, stat),
         );
         return fingerprintOf(changed);
       }),

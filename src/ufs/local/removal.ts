@@ -14,9 +14,9 @@ import { type Anchor, namesIn } from "./anchor.ts";
 import type { BatchThreads } from "./batch-threads.ts";
 import { requirePermit } from "../errors.ts";
 import { tryIfPermitted } from "./hidden-writes.ts";
-import type { LinkRecords } from "./link-records.ts";
+import { ownChanges, presentOf } from "./own-changes.ts";
 import { dropReplaced, replacedPlace } from "./replaced.ts";
-import { findEntry, hasLinks, type Place, statMatchesFingerprint } from "./stat.ts";
+import { findEntry, type Place, statMatchesFingerprint } from "./stat.ts";
 import { joinPath, splitPath } from "../paths.ts";
 import type { CtimeCondition, FileDeleteResult, OperationControl, Removal } from "../types.ts";
 import { ignoring, syncPath } from "../../lib/os/file-io.ts";
@@ -27,7 +27,8 @@ export interface LocalChanges {
   changing<T>(path: string, use: (anchor: Anchor) => Promise<T>): Promise<T>;
   readonly operation: string;
   readonly threads: BatchThreads;
-  readonly links: LinkRecords;
+  /** The URI of the UFS. */
+  readonly uri: string;
 }
 
 type Unlinked = NonNullable<FileRemoval["unlinked"]>;
@@ -76,7 +77,7 @@ interface Named extends Place, CtimeCondition {
  * Returns false without deleting it if it is a directory or has an unexpected fingerprint.
  */
 export async function unlinkOrRetain(
-  { links }: LocalChanges,
+  { uri }: LocalChanges,
   file: Named,
   control: OperationControl,
   operation: string,
@@ -92,24 +93,23 @@ export async function unlinkOrRetain(
   let isRemoved = false;
   requirePermit(control, operation);
   const previous = isDirect ? undefined : await findEntry(replacedPlace(file));
-  const take = async (step: () => Promise<void>) => {
+  const take = async (movedTo?: Buffer) => {
     // Check again right before the unlink, because the file may have changed.
     const isKnown = isStatFresh || fingerprint === undefined;
     const now = { anchor, path, stat: isKnown ? stat : await lstat(host, { bigint: true }) };
     [isStatFresh, isRemoved] = [false, false];
     if (!isExpected(now.stat)) return;
-    if (fingerprint !== undefined && (await links.mayLoseRewrite(now, fingerprint, file))) return;
-    await links.changing([now, previous], async () => {
-      // The wait for another worker's change of the file can take seconds.
-      isRemoved = !hasLinks(now.stat) || isExpected(await lstat(host, { bigint: true }));
+    if (await ownChanges.mayLoseRewrite(presentOf(uri, now), fingerprint ?? "", file)) return;
+    await ownChanges.changing([{ ...now, movedTo }, previous], async () => {
       requirePermit(control, operation);
-      if (isRemoved && previous !== undefined) await dropReplaced(anchor, name, undefined);
-      if (isRemoved) await step();
+      if (previous !== undefined) await dropReplaced(anchor, name, undefined);
+      await (movedTo === undefined ? unlink(host) : rename(host, movedTo));
     });
+    isRemoved = true;
+    if (movedTo === undefined) ownChanges.unlinked(now.stat);
   };
-  const put = (target: Buffer) => take(() => rename(host, target));
-  const isMoved = keep !== undefined && stat.isFile() && (await keep(put));
-  if (!isMoved) await take(() => unlink(host));
+  const isMoved = keep !== undefined && stat.isFile() && (await keep(take));
+  if (!isMoved) await take();
   return isRemoved;
 }
 
@@ -184,7 +184,7 @@ export async function removeEmpty(
       }
       for (const each of hidden) {
         requirePermit(control, changes.operation);
-        await ignoring(changes.links.unlink({ anchor, path: joinPath(path, each) }), "ENOENT");
+        await ignoring(ownChanges.unlink({ anchor, path: joinPath(path, each) }), "ENOENT");
       }
       return true;
     });

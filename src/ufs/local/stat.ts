@@ -3,7 +3,6 @@ import type { BigIntStats } from "node:fs";
 import { lstat, readlink } from "node:fs/promises";
 import { ignoring } from "../../lib/os/file-io.ts";
 import { splitPath } from "../paths.ts";
-import type { CtimeCondition, CtimeVerdict } from "../types.ts";
 import { readPermissions } from "./acls.ts";
 import { type Anchor, withEntry } from "./anchor.ts";
 import { readUserXattrs } from "./user-xattrs.ts";
@@ -147,21 +146,8 @@ export function isTouchedSince(known: string, now: string): boolean {
 }
 
 /** Returns the ctime in a local file's fingerprint, in nanoseconds. */
-export function ctimeOf(fingerprint: string): bigint {
+function ctimeOf(fingerprint: string): bigint {
   return BigInt(withChangeTime.exec(fingerprint)?.[2] ?? 0);
-}
-
-/** Returns whether removing a name of a touched file could destroy bytes that Weir has not seen. */
-export function mayLoseRewrite(
-  { cause, hasOtherName }: CtimeVerdict,
-  { hasUnknownLinks }: CtimeCondition,
-): boolean {
-  return cause !== "weir" && !hasOtherName && !(cause === "unknown" && hasUnknownLinks === true);
-}
-
-/** The verdict of a UFS that keeps no records, such as a read-only one. */
-export function withoutRecords({ hostFile }: UfsStat): CtimeVerdict {
-  return { cause: "unknown", hasOtherName: hostFile !== undefined };
 }
 
 /**

@@ -1,16 +1,13 @@
 /** Deletes abandoned hidden files in a local directory (../sweep.ts). */
 import { undefinedOn } from "../../lib/errors.ts";
-import { linksDirectory } from "../../lib/reserved-names.ts";
 import { refuseIfAborted, requirePermit } from "../errors.ts";
 import { joinPath } from "../paths.ts";
 import { hiddenKindOf, sweepFiles, sweepPageLength } from "../sweep.ts";
 import type { SweepOptions, SweepPage } from "../types.ts";
 import { type Anchor, namesIn } from "./anchor.ts";
 import type { LocalDirectories } from "./directories.ts";
+import { ownChanges } from "./own-changes.ts";
 import { lstatIfAny } from "./removal.ts";
-
-/** Each page reads the whole directory, and `rm -rf` of a snapshot can leave a million records. */
-const recordsPerPage = 20_000;
 
 export async function sweepDirectory(
   directories: LocalDirectories,
@@ -24,9 +21,7 @@ export async function sweepDirectory(
       refuseIfAborted(options.signal, operation);
       if (name > (options.after ?? "") && hiddenKindOf(path, name)) hidden.push(name);
     }
-    const names = hidden
-      .sort()
-      .slice(0, path === linksDirectory ? recordsPerPage : sweepPageLength);
+    const names = hidden.sort().slice(0, sweepPageLength);
     // The mtime is that of the user's file, even while a temporary file is being finished.
     const changedMsOf = async (name: string) => {
       const stat = await lstatIfAny(anchor.child(name));
@@ -35,7 +30,7 @@ export async function sweepDirectory(
     const remove = (name: string) =>
       directories.changing(path, operation, (writable) => {
         requirePermit(options, operation);
-        return directories.links.unlink({ anchor: writable, path: joinPath(path, name) });
+        return ownChanges.unlink({ anchor: writable, path: joinPath(path, name) });
       });
     const candidates = await sweepFiles(path, { names, changedMsOf, remove }, options);
     return { candidates, after: hidden.length > names.length ? names.at(-1) : undefined };

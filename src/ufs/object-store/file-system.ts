@@ -464,7 +464,8 @@ export class ObjectFileSystem implements UnderFileSystem {
         `${operation}: this escaped name refers to an object, so it cannot name a directory`,
       );
     const isNew = control.expected === null && attributes?.hasMarker !== false;
-    if (isNew && (await this.#store.enforces("ifNoneMatch"))) {
+    // `put` also compares first, for a server that may ignore the condition.
+    if (isNew && (control.isContested === true || (await this.#store.enforces("ifNoneMatch")))) {
       await this.#store.requireListable?.(key, operation);
       const marker = {
         size: 0,

@@ -77,7 +77,7 @@ export async function removeObject(
   const remove = (each: string | undefined) =>
     each === undefined
       ? undefined
-      : store.delete(each, operation, each === key ? print : undefined);
+      : store.delete(each, operation, each === key ? print : undefined, what.onSpared);
   // Delete a copy before its note, without which a retry would take it for another program's object.
   if (needsNote) await remove(key);
   // Also delete a hidden copy from an earlier attempt if it is no longer needed.
@@ -98,9 +98,12 @@ export async function removeUnchanged(
   const isExpected = await hasOrHadTime(store, { key, head }, control.isExpectedTime, operation);
   requirePermit(control, operation);
   // The same bytes have the same ETag.
-  if (!isExpected || Number(head.LastModified ?? 0) !== Number(seen.LastModified ?? 0)) return;
+  const hasSameTime =
+    isExpected && Number(head.LastModified ?? 0) === Number(seen.LastModified ?? 0);
   const fingerprint = objectFingerprint(seen);
-  if (objectFingerprint(head) === fingerprint) await store.delete(key, operation, fingerprint);
+  if (hasSameTime && objectFingerprint(head) === fingerprint)
+    await store.delete(key, operation, fingerprint, control.onSpared);
+  else control.onSpared?.();
 }
 
 /** Deletes a directory's marker and hidden objects, unless it contains anything else. */

@@ -105,9 +105,15 @@ export abstract class ObjectStore {
   ): Promise<string | undefined>;
   /**
    * Deletes an object, conditionally on `fingerprint` if the server supports that. Pass one only for
-   * an object that was just seen. Without it, a missing object gets no delete marker.
+   * an object that was just seen. Without it, a missing object gets no delete marker. Calls
+   * `onRefused` if the server reports another version.
    */
-  abstract delete(key: string, operation: string, fingerprint?: string): Promise<void>;
+  abstract delete(
+    key: string,
+    operation: string,
+    fingerprint?: string,
+    onRefused?: () => void,
+  ): Promise<void>;
   abstract checkWritable(operation: string): Promise<void>;
   abstract close(): void;
 

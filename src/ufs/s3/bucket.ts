@@ -432,7 +432,12 @@ export class Bucket extends ObjectStore {
     return made?.ContentLength === size ? objectFingerprint(made) : undefined;
   }
 
-  async delete(key: string, operation: string, fingerprint?: string): Promise<void> {
+  async delete(
+    key: string,
+    operation: string,
+    fingerprint?: string,
+    onRefused?: () => void,
+  ): Promise<void> {
     // In a versioned bucket, deleting a missing key would add a delete marker.
     const isMissing = () => this.head(key, operation).then((head) => !head, ignoreRefusal);
     if (fingerprint === undefined && (await isMissing())) return;
@@ -446,7 +451,8 @@ export class Bucket extends ObjectStore {
     } catch (thrown) {
       if (fingerprint === undefined) throw thrown;
       if (hasCode(thrown, "NotSupported", "UfsRejected")) await send();
-      else if (!hasCode(thrown, "Stale", "NotFound")) throw thrown;
+      else if (hasCode(thrown, "Stale")) onRefused?.();
+      else if (!hasCode(thrown, "NotFound")) throw thrown;
     }
   }
 

@@ -124,9 +124,14 @@ export class SeaweedAwareBucket extends Bucket {
     requirePermit(control, operation);
   }
 
-  override async delete(key: string, operation: string, fingerprint?: string) {
+  override async delete(
+    key: string,
+    operation: string,
+    fingerprint?: string,
+    onRefused?: () => void,
+  ) {
     if (this.#isSeaweed && key.endsWith("/")) await this.#removed.record(key, operation);
-    return super.delete(key, operation, fingerprint);
+    return super.delete(key, operation, fingerprint, onRefused);
   }
 
   override async deleteMany(...[objects, control, operation]: Parameters<Bucket["deleteMany"]>) {

@@ -6,6 +6,6 @@ import type { OperationControl } from "../types.ts";
  * that they can be passed on to each of its steps.
  */
 export function controlOf(control: OperationControl): OperationControl {
-  const { signal, permit, onStillRunning, onProgress } = control;
-  return { signal, permit, onStillRunning, onProgress };
+  const { signal, permit, onStillRunning, onProgress, onSpared } = control;
+  return { signal, permit, onStillRunning, onProgress, onSpared };
 }

@@ -1,8 +1,8 @@
 /** Deletes files and empty directories from the layers of a union. See invariant 2 in union.ts. */
-import { isTouchedSince, mayLoseRewrite, withoutRecords } from "../local/stat.ts";
+import { ownChanges } from "../local/own-changes.ts";
 import { cannot } from "../paths.ts";
 import type { FileDeleteResult, OperationControl, Removal, UnderFileSystem } from "../types.ts";
-import { parseUnionFingerprint, unionFingerprint, type UnionLayer } from "./fingerprints.ts";
+import { unionFingerprint, type UnionLayer } from "./fingerprints.ts";
 import { type VisibleEntry, isRewritten, UnionLayers } from "./layers.ts";
 import { dropMarksIn, dropProvenance, dropReplacedVersions } from "./whiteouts.ts";
 import { controlOf } from "./control.ts";
@@ -121,11 +121,11 @@ export class UnionDeletes {
 }
 
 /** Returns whether a file in a local layer fails the removal's `CtimeCondition`. */
-async function mayHideRewrite({ layer, stat }: VisibleEntry, path: string, removal: FileRemoval) {
-  const { fingerprint = "", isExact } = removal;
-  const now = unionFingerprint(layer, stat.fingerprint);
-  if (isExact !== true || !isTouchedSince(fingerprint, now)) return false;
-  const [known, marks] = [parseUnionFingerprint(fingerprint).own, stat.hostFile !== undefined];
-  const verdict = await layer.ufs.examineCtime?.(path, { known, marks });
-  return mayLoseRewrite(verdict ?? withoutRecords(stat), removal);
+function mayHideRewrite({ layer, stat }: VisibleEntry, path: string, removal: FileRemoval) {
+  const present = {
+    name: `${layer.ufs.uri}/${path}`,
+    fingerprint: unionFingerprint(layer, stat.fingerprint),
+    hasLinks: stat.hostFile !== undefined,
+  };
+  return ownChanges.mayLoseRewrite(present, removal.fingerprint ?? "", removal);
 }

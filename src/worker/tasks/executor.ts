@@ -28,6 +28,8 @@ import { type JobOptions, runJob } from "../jobs/attempt.ts";
 import { hashFiles } from "../jobs/hash-files.ts";
 import { Preemption } from "../jobs/saved-files/preemption.ts";
 import { checkModules } from "../jobs/modules.ts";
+import { actionsOf, localFilesOf } from "../../rpc/protocol/worker/local-files.ts";
+import { ownChanges } from "../../ufs/local/own-changes.ts";
 import { listPackages } from "../jobs/runtime.ts";
 import type { LogStore } from "../jobs/log-store.ts";
 import { deleteStaging, stage } from "../writeback/staging-tasks.ts";
@@ -85,6 +87,16 @@ export class TaskExecutor {
   }
 
   async execute(task: Task, attempt: Attempt): Promise<TaskResult> {
+    if (task.kind !== "writebackOp" || task.ctimes === undefined)
+      return this.#resultOf(task, attempt);
+    ownChanges.adopt(task.ctimes);
+    const result = await this.#resultOf(task, { ...attempt, reportsCtimes: true });
+    if (result.kind !== "ufsDone" && result.kind !== "failed") return result;
+    const ctimes = ownChanges.report(localFilesOf(task), task.ctimes);
+    return ctimes.length === 0 ? result : { ...result, ctimes };
+  }
+
+  async #resultOf(task: Task, attempt: Attempt): Promise<TaskResult> {
     try {
       return await this.#execute(task, attempt);
     } catch (thrown) {
@@ -238,7 +250,7 @@ export class TaskExecutor {
     attempt: Attempt,
   ): Promise<TaskResult> {
     const { taskId } = task;
-    const actions = [task, ...(task.others ?? [])].map(({ action }) => action);
+    const actions = actionsOf(task);
     const obstacles = await replacedParents(ufs, actions, {
       directories: task.directories,
       attempt,

@@ -9,13 +9,14 @@ import type { UnderFileSystem } from "../../ufs/types.ts";
 /** Returns whether one condition on one key expresses all that the action requires. */
 export function mayActFirst(ufs: UnderFileSystem, action: UfsAction): boolean {
   if (!capabilitiesOf(ufs).hasConditionalPut) return false;
+  if ("isConditional" in action && action.isConditional === true) return false;
   // A marker would give its owner the objects that others have stored below the prefix. An exclusive
   // mkdir must conflict with those, and the marker's own condition does not see them.
   if (action.kind === "mkdir") return action.isExclusive !== true && action.hasMarker !== false;
   if (action.kind === "rename") return action.of === "file" && isCertain(action.targetBase);
   if (action.kind !== "persist") return false;
-  const { path, base, layout, isConditional, retainAt } = action;
-  if (!isCertain(base) || isConditional === true) return false;
+  const { path, base, layout, retainAt } = action;
+  if (!isCertain(base)) return false;
   if ((retainAt ?? replacedSource(layout, path)) !== undefined) return false;
   // A large upload would learn of a conflict only after its last part.
   return layout.status.size <= maxSingleUploadBytes;

@@ -14,7 +14,11 @@ export type ActionOf<K extends UfsAction["kind"]> = Extract<UfsAction, { kind: K
 export type Outcome = Partial<
   Omit<Extract<TaskResult, { kind: "ufsDone" }>, "kind" | "taskId" | "op">
 >;
-export type Attempt = OperationControl & { readonly signal: AbortSignal };
+export interface Attempt extends OperationControl {
+  readonly signal: AbortSignal;
+  /** The task's result carries the records of local files' ctimes to the masters. */
+  readonly reportsCtimes?: boolean | undefined;
+}
 
 export interface FileSources {
   /**

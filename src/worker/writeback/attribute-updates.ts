@@ -139,7 +139,7 @@ export async function setAttributes(
  * version's attributes. It must not run, because nothing would tell its ctime from an outside writer's.
  */
 async function ctimeBefore(
-  { ufs }: ActionContext,
+  { attempt }: ActionContext,
   { base, baseRights, rights: patch, mtime }: ActionOf<"setAttributes">,
   seen: Seen,
   hasMtime: boolean,
@@ -150,15 +150,17 @@ async function ctimeBefore(
     (hasMtime || mtime === undefined) &&
     areSameRights(seen, afterChange(seen, patch)) &&
     appliedChanges(patch.xattrs, seen.xattrs).length === (patch.xattrs?.length ?? 0);
-  if (!isDone) return { known: await withOwnChanges(ufs, { known, seen }) };
+  if (!isDone) return { known: await withOwnChanges(attempt, { known, seen }) };
   const isBase = contentPart(known) === contentPart(seen.fingerprint);
   if (isBase && patch.xattrs === undefined && baseRights && areSameRights(baseRights, seen))
     return { known, isVoid: true };
   if (!isBase && !(hasMtime && areOfOneFile(known, seen.fingerprint))) return {};
-  // An earlier attempt has changed the ctime, and perhaps the mtime.
+  // An earlier attempt has changed the ctime, and perhaps the mtime. Without one, `cp -p` may have set the
+  // same attributes. The masters note attempts only since they keep records.
+  const isRetry =
+    base!.updateOp !== undefined || base!.uploads.length > 0 || !attempt.reportsCtimes;
   const retimed = withChangeTimeOf(known, seen.fingerprint);
-  const earlier = { mayLackRecord: seen.hostFile === undefined || base!.uploads.length > 0 };
-  return { known: await withOwnChanges(ufs, { known: retimed, seen }, earlier) };
+  return { known: await withOwnChanges(attempt, { known: retimed, seen }, { isDone: isRetry }) };
 }
 
 /**

@@ -1,19 +1,25 @@
 /** Tells an outside rewrite of a local file, which only its ctime shows, from Weir's own changes. */
+import { WeirError } from "../../lib/errors.ts";
 import type { BaseVersion } from "../../rpc/protocol/conflicts.ts";
 import { haveSameInode } from "../../ufs/file-ids.ts";
 import { layeringOf } from "../../ufs/layering.ts";
+import { ownChanges } from "../../ufs/local/own-changes.ts";
 import {
   changeSecondsOf,
   contentPart,
   isTouchedSince,
-  mayLoseRewrite,
   withChangeTimeOf,
-  withoutRecords,
 } from "../../ufs/local/stat.ts";
 import type { CtimeCondition, UnderFileSystem } from "../../ufs/types.ts";
 import type { UfsStat } from "../../ufs/entries.ts";
 
 type Seen = UfsStat & { readonly path: string };
+
+/** A file's fingerprint as the masters know it, and the file as it is before a change. */
+interface Before {
+  readonly known: string | undefined;
+  readonly seen: Seen;
+}
 
 /**
  * Returns whether the file is still the further hard link that `base` describes. Write-back changes it
@@ -26,8 +32,7 @@ export function isAliasOf(seen: Seen, base: BaseVersion | undefined): boolean {
 }
 
 export function ctimeConditionOf(base: BaseVersion | undefined): CtimeCondition {
-  if (base?.hasLatestCtime !== true) return {};
-  return { isExact: true, hasUnknownLinks: base.hasUnknownLinks };
+  return base?.hasLatestCtime === true ? { isExact: true } : {};
 }
 
 /**
@@ -41,32 +46,52 @@ export async function mayHideRewrite(
   { isInPlace = false } = {},
 ): Promise<boolean> {
   if (base?.hasLatestCtime !== true || isAliasOf(seen, base)) return false;
-  const known = base.object!.fingerprint;
-  if (!isTouchedSince(known, seen.fingerprint)) return false;
-  if (base.observed?.some((each) => each.fingerprint === seen.fingerprint) === true) return false;
-  const isLinked = seen.hostFile !== undefined;
-  const verdict = await examine(ufs, seen, { known, marks: isLinked });
+  const [known, now] = [base.object!.fingerprint, seen.fingerprint];
+  if (!isTouchedSince(known, now)) return false;
+  if (base.observed?.some((each) => each.fingerprint === now) === true) return false;
+  const hasLinks = seen.hostFile !== undefined;
   // In a retry, the other hard link may be the hidden one that an earlier attempt has made.
-  if (isInPlace && isLinked && base.uploads.length === 0) return verdict.cause !== "weir";
-  return mayLoseRewrite(verdict, base);
+  if (isInPlace && hasLinks && base.uploads.length === 0)
+    return (await ownChanges.examine({ known, now })).cause !== "weir";
+  const name = `${layeringOf(ufs).holderOf(known).ufs?.uri}/${seen.path}`;
+  return ownChanges.mayLoseRewrite({ name, fingerprint: now, hasLinks }, known, { isExact: true });
+}
+
+/** Call when an operation finds the file of `base` at a hidden path, where it keeps no bytes for long. */
+export function noteHidden(base: BaseVersion | undefined): void {
+  if (base?.hasUnknownLinks === true) ownChanges.noteLostName(base.object?.fingerprint);
+}
+
+/** Returns the fingerprint of `seen` if records show that only Weir has touched it, and else `known`. */
+export async function withRecordedChanges({ known, seen }: Before): Promise<string | undefined> {
+  const now = seen.fingerprint;
+  if (known === undefined || !isTouchedSince(known, now)) return known;
+  return (await ownChanges.examine({ known, now })).cause === "weir" ? now : known;
 }
 
 /**
- * Returns the fingerprint of `seen` if only Weir has touched the file since `known`, and else `known`. Call
- * it before a change, and pass the result to `keepingTouch`.
+ * Like `withRecordedChanges`, before a change that destroys no bytes. Pass the result to `keepingTouch`.
  *
- * Give `earlier` if an attempt whose result was lost may have made the change already. Its ctime then
- * passes for Weir's, unless that attempt has marked an outside change, or would have left a record.
+ * With `isDone`, the change is there already, so an attempt whose result was lost has made it. The ctime
+ * then passes for Weir's, unless that attempt would have left a record. This relies on the masters: another
+ * program rewrites the file, Weir renames it, and the worker crashes. Nothing on the disk shows the rewrite any
+ * more. So an attempt that cannot explain a ctime changes nothing until the masters have stored that fact.
+ * @throws WeirError `Cancelled` for that purpose
  */
 export async function withOwnChanges(
-  ufs: UnderFileSystem,
-  { known, seen }: { readonly known: string | undefined; readonly seen: Seen },
-  earlier?: { readonly mayLackRecord: boolean },
+  { reportsCtimes }: { readonly reportsCtimes?: boolean | undefined },
+  { known, seen }: Before,
+  { isDone = false } = {},
 ): Promise<string | undefined> {
-  if (known === undefined || !isTouchedSince(known, seen.fingerprint)) return known;
-  const { cause } = await examine(ufs, seen, { known, marks: earlier === undefined });
-  const isEarlier = cause === "unknown" || (cause === "unrecorded" && earlier?.mayLackRecord);
-  return cause === "weir" || (earlier && isEarlier) ? seen.fingerprint : known;
+  const now = seen.fingerprint;
+  if (known === undefined || !isTouchedSince(known, now)) return known;
+  const { cause, hasOwnChange } = await ownChanges.examine({ known, now });
+  if (cause !== "unrecorded") return cause === "weir" ? now : known;
+  if (isDone) return seen.hostFile === undefined || !hasOwnChange ? now : known;
+  if (reportsCtimes !== true) return known;
+  ownChanges.noteOutside(now);
+  const reason = "another program has touched it, which the masters must learn first";
+  throw new WeirError("Cancelled", `Cannot change "${seen.path}" yet: ${reason}`);
 }
 
 /**
@@ -77,7 +102,7 @@ export async function withOwnChanges(
  * blocks for the file's content forever.
  */
 export function keepingTouch(
-  { known, seen }: { readonly known: string | undefined; readonly seen: Seen },
+  { known, seen }: Before,
   after: string | undefined,
 ): string | undefined {
   if (known === undefined || after === undefined) return after;
@@ -86,14 +111,4 @@ export function keepingTouch(
   return isUnknown || isTouchedSince(known, seen.fingerprint)
     ? withChangeTimeOf(known, after)
     : after;
-}
-
-async function examine(
-  ufs: UnderFileSystem,
-  seen: Seen,
-  { known, marks }: { readonly known: string; readonly marks: boolean },
-) {
-  const holder = layeringOf(ufs).holderOf(known);
-  const verdict = await holder.ufs?.examineCtime?.(seen.path, { known: holder.fingerprint, marks });
-  return verdict ?? withoutRecords(seen);
 }

@@ -5,8 +5,14 @@ import { contentPart } from "../../ufs/local/stat.ts";
 import type { FileDeleteResult, FileToRemove } from "../../ufs/types.ts";
 import { isReplaced } from "./replaced-directories.ts";
 import { type ActionContext, type ActionOf, type Outcome, skipped } from "./actions.ts";
-import type { Seen } from "./base-checks.ts";
-import { ctimeConditionOf, keepingTouch, mayHideRewrite, withOwnChanges } from "./change-times.ts";
+import {
+  ctimeConditionOf,
+  keepingTouch,
+  mayHideRewrite,
+  noteHidden,
+  withOwnChanges,
+  withRecordedChanges,
+} from "./change-times.ts";
 import { assertConditional, timeTestOf } from "./found-versions.ts";
 
 export async function deleteEntry(
@@ -23,7 +29,7 @@ export async function deleteEntry(
     // skipped.
     return (await ufs.stat(path)) === undefined ? {} : skipped;
   }
-  const alias = base?.linkTo && (await checks.statSourceWithMetadata(path, base));
+  const afterUnlink = base?.linkTo && (await beforeUnlink(context, path, base));
   const fingerprint = await conditionToDelete(context, path, base);
   assertConditional(base, fingerprint);
   const end =
@@ -35,30 +41,34 @@ export async function deleteEntry(
           unlinked,
           ...attempt,
         });
+  if (end.movedToUnlinkedPath) noteHidden(base);
   return {
     movedToUnlinkedPath: end.movedToUnlinkedPath,
     ...(end.isChanged && skipped),
-    ...(base?.linkTo && (await afterUnlink(context, base, alias))),
+    ...(await afterUnlink?.()),
   };
 }
 
-/** Reports the ctime that a file has after the removal of a further hard link, which was `seen` before. */
-async function afterUnlink(
-  { ufs, checks }: ActionContext,
-  { linkTo, linked }: BaseVersion,
-  seen: Seen | undefined,
-): Promise<Outcome> {
-  const primary = await checks.stat(linkTo!.path);
-  const [known, after] = [linkTo!.fingerprint, primary?.fingerprint];
-  // An attempt whose result was lost may have made or removed the link.
-  if (seen === undefined || linked !== undefined) {
+/** Returns a function that reports the ctime that a file has after the removal of a further hard link. */
+async function beforeUnlink(
+  { checks, attempt }: ActionContext,
+  path: string,
+  base: BaseVersion,
+): Promise<() => Promise<Outcome>> {
+  const { path: primaryPath, fingerprint: known } = base.linkTo!;
+  const seen = await checks.statSourceWithMetadata(path, base);
+  // An attempt whose result was lost has made the link.
+  const isUnconfirmed = seen !== undefined && base.linked !== undefined;
+  const own = isUnconfirmed
+    ? await withOwnChanges(attempt, { known, seen }, { isDone: true })
+    : seen && (await withRecordedChanges({ known, seen }));
+  return async () => {
+    const primary = await checks.stat(primaryPath);
     if (primary === undefined) return {};
-    const earlier = { mayLackRecord: linked !== undefined };
-    const own = await withOwnChanges(ufs, { known, seen: primary }, earlier);
-    return { fingerprint: keepingTouch({ known: own, seen: primary }, after) };
-  }
-  const isAlias = contentPart(seen.fingerprint) === contentPart(known);
-  return { fingerprint: isAlias ? keepingTouch({ known, seen }, after) : known };
+    if (seen === undefined || contentPart(seen.fingerprint) !== contentPart(known))
+      return { fingerprint: await withRecordedChanges({ known, seen: primary }) };
+    return { fingerprint: keepingTouch({ known: own, seen }, primary.fingerprint) };
+  };
 }
 
 function conditionsOf(base: BaseVersion | undefined, fingerprint: string | undefined) {
@@ -80,6 +90,7 @@ export async function deleteFiles(
   }
   const done = await ufs.deleteFiles(batch, attempt);
   for (const [i, { op }] of batch.entries()) ends.set(op, done[i]!);
+  for (const { op, base } of files) if (ends.get(op)!.movedToUnlinkedPath) noteHidden(base);
   const ops = files.map(({ op }) => op);
   const failed = ops.flatMap((op) => {
     const { error } = ends.get(op)!;

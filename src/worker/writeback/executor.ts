@@ -38,6 +38,7 @@ import {
 } from "./actions.ts";
 import { assertConditional, timeTestOf } from "./found-versions.ts";
 import { setAttributes, setMarker, setProperties } from "./attribute-updates.ts";
+import { createMarker, deleteConditionally, trashConditionally } from "./conditional-writes.ts";
 import { deleteEntry, deleteFiles } from "./deletes.ts";
 import { afterCopy, renameDirectory, renameFile } from "./renames.ts";
 import { findUpload, persist } from "./uploads.ts";
@@ -117,14 +118,16 @@ export class WritebackExecutor {
         await ufs.forgetReplaced(action.path, action.fingerprint);
         return {};
       case "delete":
-        return deleteEntry(context, action);
+        return (action.isConditional ? deleteConditionally : deleteEntry)(context, action);
       case "deleteFiles":
         return deleteFiles(context, action);
       case "rename":
+        if (action.isConditional === true) return trashConditionally(context, action);
         return action.of === "directory"
           ? renameDirectory(context, action)
           : renameFile(context, action, actsFirst);
       case "mkdir": {
+        if (action.isConditional === true) return createMarker(context, action);
         const { path, rights: wanted, mtime, hasMarker, isExclusive } = action;
         if (!actsFirst && (await checks.isOthersDirectory(path, wanted, isExclusive)))
           return occupied(path);

@@ -4,7 +4,13 @@ import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { areOfOneFile, changeSecondsOf, contentPart } from "../../ufs/local/stat.ts";
 import { layeringOf } from "../../ufs/layering.ts";
 import type { Seen } from "./base-checks.ts";
-import { isAliasOf, keepingTouch, mayHideRewrite, withOwnChanges } from "./change-times.ts";
+import {
+  isAliasOf,
+  keepingTouch,
+  mayHideRewrite,
+  noteHidden,
+  withOwnChanges,
+} from "./change-times.ts";
 import { portableOf } from "../../ufs/object-store/client-properties.ts";
 import { hasWorkersOwner, outsideRights } from "./rights-checks.ts";
 import type { BaseVersion } from "../../rpc/protocol/conflicts.ts";
@@ -36,7 +42,8 @@ export async function renameFile(
   const replacedProperties = action.replacedProperties && portableOf(action.replacedProperties);
   const options = { of: "file", unlinked, replacedProperties, ...attempt } as const;
   const isOurs = async (seen: Seen) => base === undefined || (await checks.isOurs(seen, base));
-  const hasGrown = (seen: Seen) => capabilitiesOf(ufs).isHostDirectory && isGrownBase(seen, base);
+  const mayGrow = capabilitiesOf(ufs).isHostDirectory && action.isConditional !== true;
+  const hasGrown = (seen: Seen) => mayGrow && isGrownBase(seen, base);
   const source = await checks.statSourceWithMetadata(
     from,
     base,
@@ -94,23 +101,23 @@ export async function renameFile(
         };
   if (!isTargetOurs) return { ...done, stored: base?.object };
   const moved = await afterRename(context, action, withExpectedTimes(target, base));
-  const earlier = { mayLackRecord: target.hostFile === undefined };
-  return { ...done, ...(await touchesOf(context, action, target, earlier))(moved) };
+  if (done.movedToUnlinkedPath) noteHidden(targetBase);
+  return { ...done, ...(await touchesOf(context, action, target, { isDone: true }))(moved) };
 }
 
 /** Returns a function that applies `keepingTouch` to both fingerprints in the outcome of a rename. */
 async function touchesOf(
-  { ufs }: ActionContext,
+  { attempt }: ActionContext,
   { base, fingerprint }: ActionOf<"rename">,
   seen: Seen,
-  earlier?: { readonly mayLackRecord: boolean },
+  progress?: { readonly isDone: boolean },
 ): Promise<(moved: Outcome) => Outcome> {
   const known = base?.object?.fingerprint;
-  const ofName = await withOwnChanges(ufs, { known, seen }, earlier);
+  const ofName = await withOwnChanges(attempt, { known, seen }, progress);
   const ofCache =
     (fingerprint ?? known) === known
       ? ofName
-      : await withOwnChanges(ufs, { known: fingerprint, seen }, earlier);
+      : await withOwnChanges(attempt, { known: fingerprint, seen }, progress);
   return ({ stored, ...moved }) => ({
     ...moved,
     stored: stored && {

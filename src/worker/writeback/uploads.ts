@@ -148,10 +148,8 @@ async function linkToPrimary(
     rights: pickRights(primary),
   });
   const isLinked = seen?.hostFile !== undefined && seen.hostFile === primary.hostFile;
-  // An earlier attempt may also have changed the ctime with a link that it has removed again.
-  const earlier = isLinked || base.linked !== undefined ? { mayLackRecord: true } : undefined;
   const before = {
-    known: await withOwnChanges(ufs, { known, seen: primary }, earlier),
+    known: await withOwnChanges(attempt, { known, seen: primary }, { isDone: isLinked }),
     seen: primary,
   };
   if (isLinked) return outcomeOf(keepingTouch(before, primary.fingerprint)!);

@@ -14,6 +14,7 @@ import { silentLogger as logger } from "../../../src/lib/logger.ts";
 import { masterApi } from "../../../src/rpc/protocol/master-api.ts";
 import type { Actor } from "../../../src/rpc/protocol/namespace.ts";
 import { syncIntervalOption } from "../../../src/rpc/protocol/types/mounts.ts";
+import { toMetadata } from "../../../src/ufs/object-store/keys.ts";
 import { clientOf } from "../../../src/ufs/s3/client.ts";
 import { eventually } from "../../support/eventually.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
@@ -369,6 +370,16 @@ describe("A lookup in a bucket [needs: s3]", function () {
     await sdk.send(new library.DeleteObjectCommand({ Bucket, Key: keyOf("d/changed") }));
     await assertMissing("d/changed");
     assert.equal((await resolve("d")).status.loaded, false);
+  });
+
+  it("shows an mtime that another program has changed in the metadata alone", async () => {
+    await mount([], 0);
+    for (const sec of [1000, 2000]) {
+      await sleep(2020 - (Date.now() % 1000));
+      await put("f", "same", toMetadata({ mtime: { sec, nsec: 0 } }, "file"));
+      await sleep(pastIntervalMs);
+      assert.equal((await resolve("f")).status.mtime.sec, sec);
+    }
   });
 
   it("lets an emptied prefix be pruned although it was never listed", async () => {

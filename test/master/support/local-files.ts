@@ -7,6 +7,8 @@ import { seededRandom } from "../../../src/lib/clock.ts";
 import { decode } from "../../../src/lib/codec/schema.ts";
 import { conflict } from "../../../src/master/state/core/records/writeback.ts";
 import { UfsObserver } from "../../../src/master/ufs-sync/observer.ts";
+import type { Task } from "../../../src/rpc/protocol/tasks.ts";
+import { ownChanges } from "../../../src/ufs/local/own-changes.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { UnionFileSystem } from "../../../src/ufs/union/union.ts";
@@ -24,8 +26,17 @@ interface Current {
   world: World;
   /** How often each task runs. All results but the last are lost. */
   runs: number;
+  /** A lost result also takes the worker's memory with it. */
+  crashes: boolean;
   /** Called when an upload has read its last byte. */
   onUploaded: (() => Promise<void>) | undefined;
+}
+
+/** Gives a task what the leader would add to its retry. */
+function noteAttempts(task: Extract<Task, { kind: "writebackOp" }>): void {
+  for (const { op, action } of [task, ...(task.others ?? [])])
+    if (action.kind === "setAttributes" && action.base)
+      Object.assign(action.base, { updateOp: op });
 }
 
 /** Call in a `describe`. Each test starts with the loaded file `a`, whose content is `old`. */
@@ -77,9 +88,14 @@ export function useLocalFiles(isUnion: boolean) {
       ? new UnionFileSystem({ uri: "union", layers, writeLayer: layerNames[0] })
       : layers[0]!.ufs;
     t.world = new World(seededRandom(1), { real: t.ufs, isUnion });
-    [t.runs, t.onUploaded] = [1, undefined];
-    t.world.execute = (_, run) => {
-      const result = t.runs === 1 ? run() : run().then(run);
+    [t.runs, t.crashes, t.onUploaded] = [1, false, undefined];
+    t.world.execute = (task, run) => {
+      const again = () => {
+        if (t.crashes) ownChanges.clear();
+        if (task.kind === "writebackOp") noteAttempts(task);
+        return run();
+      };
+      const result = t.runs === 1 ? run() : run().then(again);
       t.world.realWork = Promise.all([t.world.realWork, result]);
       return result;
     };

@@ -5,6 +5,7 @@
 import assert from "node:assert/strict";
 import * as fs from "node:fs/promises";
 import { seededRandom } from "../../../src/lib/clock.ts";
+import { WeirError } from "../../../src/lib/errors.ts";
 import { nextCtime } from "../../support/ctime.ts";
 import { pageOf } from "../state/machine-fixture.ts";
 import { lostResult, old, theirs, useLocalFiles } from "../support/local-files.ts";
@@ -145,7 +146,7 @@ for (const isUnion of [false, true]) {
       for (const times of [1, 2]) {
         it(`notices a rewrite before ${what}${lostResult(times)}`, async () => {
           const name = await change();
-          t.runs = times;
+          [t.runs, t.crashes] = [times, true];
           await fill("a", theirs);
           await t.world.settle();
           await sync();
@@ -153,6 +154,15 @@ for (const isUnion of [false, true]) {
         });
       }
     }
+
+    it("notices a rewrite that has set the mode of a queued chmod", async () => {
+      chmod("a");
+      await fill("a", theirs);
+      await fs.chmod(host("a"), 0o600);
+      await t.world.settle();
+      await sync();
+      assert.equal(versionOf("a"), 2);
+    });
 
     it("notices a rewrite before a chmod that changes nothing", async () => {
       chmod("a");
@@ -170,6 +180,8 @@ for (const isUnion of [false, true]) {
         const [update] = t.world.machine.pending();
         unlink("a");
         t.world.machine.ufsDone(update!.id);
+        // This leader may have built the update's task already.
+        t.world.newLeader();
       }
 
       it("stays if it was rewritten", async () => {
@@ -232,6 +244,35 @@ for (const isUnion of [false, true]) {
     });
 
     if (isUnion) return;
+
+    describe("whose link has failed after changing its ctime", () => {
+      const attempts = { count: 0 };
+      beforeEach(async () => {
+        const hardLink = t.ufs.link!.bind(t.ufs);
+        attempts.count = 0;
+        t.ufs.link = async (path, from, options) => {
+          await nextCtime();
+          const permit = () => {
+            attempts.count++;
+            throw new WeirError("NoSpace", "Cannot make the link: the disk is full");
+          };
+          return hardLink(path, from, { ...options, permit });
+        };
+        link("a", "b");
+        await t.world.runUntil(() => attempts.count > 1);
+        await t.world.realWork;
+      });
+
+      for (const isRewritten of [false, true]) {
+        it(isRewritten ? "keeps a rewrite from the next write" : "is written again", async () => {
+          unlink("b");
+          await t.world.settle();
+          if (isRewritten) await fill("a", theirs);
+          const ours = write("a");
+          await (isRewritten ? expect({ a: theirs, "a~": ours }, ["copy"]) : expect({ a: ours }));
+        });
+      }
+    });
 
     it("does not write through a hard link to a file that was rewritten", async () => {
       link("a", "b");

@@ -2,8 +2,10 @@
 import assert from "node:assert/strict";
 import * as fs from "node:fs/promises";
 import { seededRandom } from "../../../src/lib/clock.ts";
+import { unlinkedDirectory } from "../../../src/lib/reserved-names.ts";
 import { baseKey } from "../../../src/master/state/core/keys.ts";
 import { baseOf } from "../../../src/master/state/writeback/base-versions.ts";
+import { ownChanges } from "../../../src/ufs/local/own-changes.ts";
 import { baseVersion } from "../../../src/rpc/protocol/conflicts.ts";
 import { nextCtime } from "../../support/ctime.ts";
 import { lostResult, old, theirs, useLocalFiles } from "../support/local-files.ts";
@@ -81,6 +83,28 @@ for (const isUnion of [false, true]) {
           }
         }
 
+        it(`is ${how} across restarts of the workers and the leader`, async () => {
+          await prepare();
+          for (const name of names) {
+            await nextCtime();
+            remove(name);
+            await t.world.settle();
+            ownChanges.clear();
+            t.world.newLeader();
+          }
+          assert.deepEqual(t.world.machine.state.entries("conflict/"), []);
+        });
+
+        it(`keeps a rewrite that follows a crash while a name is ${how}`, async () => {
+          await prepare();
+          [t.runs, t.crashes] = [2, true];
+          remove("a");
+          await t.world.settle();
+          for (const name of ["b", "c"]) remove(name);
+          await fill("c", theirs);
+          await expectRewrite();
+        });
+
         for (const gone of [0, 1, 2]) {
           it(`keeps a rewrite that follows after ${gone} names were ${how}`, async () => {
             await prepare();
@@ -118,6 +142,16 @@ for (const isUnion of [false, true]) {
           await expect({});
         });
       }
+
+      it("leaves no record in the UFS", async () => {
+        for (const name of names) unlink(name);
+        await expect({});
+        const hidden = await fs.readdir(host(""));
+        assert.deepEqual(
+          hidden.filter((name) => name !== unlinkedDirectory),
+          [],
+        );
+      });
 
       it("notices a rewrite between the same chmod of two names", async () => {
         const version = versionOf("b");

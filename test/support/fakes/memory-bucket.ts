@@ -119,11 +119,17 @@ export class MemoryBucket extends ObjectStore {
     );
   }
 
-  async delete(key: string, _operation: string, fingerprint?: string): Promise<void> {
+  async delete(
+    key: string,
+    _operation: string,
+    fingerprint?: string,
+    onRefused?: () => void,
+  ): Promise<void> {
     if (fingerprint === undefined && (await this.head(key)) === undefined) return;
     await this.#change("DELETE", key, () => {
       const etag = this.objects.get(key)?.head.ETag;
       if ((fingerprint ?? etag) === etag) this.objects.delete(key);
+      else if (etag !== undefined) onRefused?.();
     });
   }
 

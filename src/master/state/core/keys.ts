@@ -451,6 +451,8 @@ export const banBatchKey = keyById<number>("banned/");
 export const contentionKey = "meta/contention";
 
 export const conditionalWritesKey = "meta/conditionalWrites";
+/** Key of the records of the local files whose ids have this hash. */
+export const ctimesKey = keyById<number>("ctimes/");
 
 /** Locks on a file. */
 export const lockKey = keyById<InodeId>("lock/");

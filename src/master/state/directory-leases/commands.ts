@@ -190,7 +190,10 @@ export function leaseCreated(
 }
 
 /** The holder of an exclusive lease could take a name that is reserved without asking. */
-export function reservationClaims(state: PointReader, { inode }: CommandOf<"publish">): Claim[] {
+export function reservationClaims(
+  state: PointReader,
+  { inode }: CommandOf<"publish" | "putMarkerConditionally">,
+): Claim[] {
   const write = conditionalWritesOf(state).find(({ file }) => file === inode);
   return write === undefined ? [] : readClaims(state, [write.parent]);
 }

@@ -44,6 +44,17 @@ export function retain(context: Context, { id }: Inode, link: Link, isTrash = fa
   return true;
 }
 
+/** Like `retain`, for a file whose object the UFS has already moved to the trash's entry `to`. */
+export function retainMoved(
+  context: Context,
+  file: Inode,
+  { from, to }: { from: Link; to: Link },
+): void {
+  const retained = retentionOf(context, file, from, true);
+  moveLink(context, file, { from, to, isShown: true });
+  markRetained(context, file.id, retained);
+}
+
 /** Returns an unused name in the `kept` directory for an inode that is still in the namespace. */
 export function keptLinkFor(context: Context, node: Inode): Link {
   return freeLinkIn(context, keptDirectoryOf(context, node.mountId), node.id);

@@ -73,25 +73,35 @@ interface Deletion {
 export function moveToTrash(context: Context, node: Inode, link: Link, how: Deletion = {}) {
   const { deleter = context.caller, treeOp, seconds = trashSecondsOf(context, node, link) } = how;
   if (seconds === 0) return false;
-  const { state, position, wallTime, clusterTimeMs } = context;
   requireRoom(context, node, link);
+  addItemFor(context, node, link, { uid: uidOf(deleter) ?? 0, treeOp, seconds });
+  if (retain(context, node, link, true)) return true;
+  ensureSpareLink(context, node.id);
+  dropFileLink(context, inodeOf(context.state, node.id)!, link);
+  return true;
+}
+
+/** Lists the entry in the trash, just before it loses its name. */
+export function addItemFor(
+  context: Context,
+  node: Inode,
+  link: Link,
+  { uid, treeOp, seconds }: Pick<Deletion, "treeOp"> & { uid: number; seconds: number },
+): void {
+  const { state, position, wallTime, clusterTimeMs } = context;
   addItem(context, {
     path: pathOfLink(context, link),
     id: position,
     inode: node.id,
     kind: node.kind,
     size: beforeOverwrite(node).size,
-    uid: uidOf(deleter) ?? 0,
+    uid,
     deletedAt: wallTime,
     treeOp,
     origin: originIn(state, link.parent),
     expiresAtMs: clusterTimeMs + seconds * 1000,
     seconds,
   });
-  if (retain(context, node, link, true)) return true;
-  ensureSpareLink(context, node.id);
-  dropFileLink(context, inodeOf(state, node.id)!, link);
-  return true;
 }
 
 /** Returns the absolute path of an entry in a reachable directory. */

@@ -24,8 +24,8 @@ import {
   hasUnknownCtime,
   isSameHostFile,
   mayBeSameObject,
-  withUnknownCtime,
 } from "../mounts/fingerprints.ts";
+import { afterOwnChanges } from "./ctime-records.ts";
 import { mirrorsHost } from "./host-mirror.ts";
 import { baseOf, patchBase, putBase, sourceNameOf, targetNameOf } from "./base-versions.ts";
 
@@ -75,10 +75,17 @@ function awaitsName(reader: PointReader, { id }: Inode): boolean {
   );
 }
 
-/** Returns whether an attempt to give the file a name has begun, and its result is still unknown. */
-export function isBeingLinked(reader: PointReader, file: Inode): boolean {
+/**
+ * Returns whether the entry's ctime is from an attempt to give the file a name, whose result is still unknown.
+ * Such attempts can fail for hours, as on a full disk, and must not excuse an outside rewrite meanwhile.
+ */
+export function isBeingLinked(reader: PointReader, file: Inode, entry: UfsEntry): boolean {
   if (file.nlink < 2) return false;
-  return linksOf(reader, file.id).some((link) => hasObject(file, baseOf(reader, link).linked));
+  const links = linksOf(reader, file.id);
+  if (!links.some((link) => hasObject(file, baseOf(reader, link).linked))) return false;
+  const storedNames = 1 + links.filter((link) => isAlias(reader, file, link)).length;
+  const own = afterOwnChanges(reader, objectFingerprintOf(file)!);
+  return (entry.linkCount ?? 1) > storedNames || !hasLaterCtime(entry.fingerprint, own);
 }
 
 /**
@@ -145,8 +152,7 @@ export function linkedFilesOf(reader: PointReader, op: WritebackOp): InodeId[] {
 
 /**
  * Records the ctime of a file that has gained or lost an alias. If the operation has ended without
- * reporting one, as a cancelled attempt does, the ctime is unknown. It is then not compared, and the next
- * sync makes a new version.
+ * reporting one, as a cancelled attempt does, the file's record has it.
  */
 export function recordLinkChange(
   context: Context,
@@ -160,7 +166,7 @@ export function recordLinkChange(
   const isSame = (other: string) => mayBeSameObject(known, other, { hasNewTime: false });
   // Another fingerprint is that of a copy, or shows an outside change.
   if (reported !== undefined && !isSame(reported)) return;
-  const fingerprint = reported ?? withUnknownCtime(known);
+  const fingerprint = reported ?? afterOwnChanges(state, known);
   const old = oldObjectIn(file);
   if (old === undefined) transition(context, id, { kind: "sourceChanged", patch: { fingerprint } });
   else transition(context, id, { kind: "oldObjectChanged", oldObject: { ...old, fingerprint } });

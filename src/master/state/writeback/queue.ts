@@ -120,7 +120,9 @@ export function queue(context: Context, request: Queued): WritebackOpId {
 
 /** Returns `WritebackOp.markerDepth` for a new operation. */
 function depthIfCommitMarker(context: Context, { action, directories, isConditional }: Queued) {
-  const isFileMove = action.kind === "rename" && action.of === "file";
+  // A conditional rename is a delete into the trash.
+  const isFileMove = action.kind === "rename" && action.of === "file" && !isConditional;
+  const isMarkerPut = action.kind === "mkdir" && isConditional === true;
   // A job runs again, and `touch _SUCCESS` finds the old marker. In a bucket, the new mtime makes a new
   // object, which announces the run. A change of rights is not held, because it may revoke access.
   const isTouch =
@@ -128,7 +130,7 @@ function depthIfCommitMarker(context: Context, { action, directories, isConditio
     action.mtime !== undefined &&
     !changesRights(action.rights) &&
     inodeOf(context.state, action.inode)?.kind === "file";
-  const isNew = action.kind === "persist" || action.kind === "symlink" || isFileMove;
+  const isNew = action.kind === "persist" || action.kind === "symlink" || isFileMove || isMarkerPut;
   if (!isNew && !isTouch) return undefined;
   const patterns =
     (context.usage.tree.commitMarkers ?? 0) > 0

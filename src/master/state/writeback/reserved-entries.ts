@@ -2,6 +2,8 @@
  * Reserves the directory entries that have a conditional write in flight (conditional-writes.ts).
  * Clients cannot change such an entry or its file, and metadata syncs skip it.
  */
+import { fieldSince } from "../../../lib/codec/additions.ts";
+import { clientProperties } from "../../../lib/object-properties.ts";
 import { type Infer, list, name, optional, struct, unsigned } from "../../../lib/codec/schema.ts";
 import type { InodeId, WritebackOpId } from "../../../lib/ids.ts";
 import { inodeId } from "../../../rpc/protocol/ids.ts";
@@ -24,6 +26,10 @@ const conditionalWrite = struct({
   /** Bytes that the write will add to its directory's usage. */
   growthBytes: unsigned(),
   completes: optional(uploadCompletion),
+  /** For a directory's marker, whose directory is `old`. */
+  properties: fieldSince(18, clientProperties),
+  /** For a delete under a trash policy. `kept` is the directory to which the UFS moves the object, if any. */
+  trash: fieldSince(18, struct({ uid: unsigned(), seconds: unsigned(), kept: optional(inodeId) })),
 });
 export type ConditionalWrite = Infer<typeof conditionalWrite>;
 

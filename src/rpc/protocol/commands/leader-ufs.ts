@@ -1,6 +1,6 @@
 /** The leader's commands that record what a UFS contains, and the results of write-back. */
 import type { WritebackOpId } from "../../../lib/ids.ts";
-import { fieldSince } from "../../../lib/codec/additions.ts";
+import { fieldSince, variantSince } from "../../../lib/codec/additions.ts";
 import {
   appended,
   boolean,
@@ -12,6 +12,7 @@ import {
   text,
   unsigned,
 } from "../../../lib/codec/schema.ts";
+import { ctimeRecord } from "../../../lib/own-ctimes.ts";
 import { encodedAcls, rights, xattrChanges } from "../acls.ts";
 import { localDisks } from "../disks.ts";
 import { objectVersion, ufsObstacle } from "../conflicts.ts";
@@ -211,4 +212,6 @@ export const ufsCommands = {
     /** The `ErrorCode` of the last attempt. */
     code: appended(text),
   },
+  /** Stores what a worker has done to the ctimes of local files. */
+  recordCtimes: variantSince(18, { records: list(ctimeRecord) }),
 } as const;

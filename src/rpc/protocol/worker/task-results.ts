@@ -28,6 +28,7 @@ import { jobRuntime } from "../lineage/job-runtime.ts";
 import { clientProperties } from "../../../lib/object-properties.ts";
 import { bucketVersion } from "../lineage/bucket-versions.ts";
 import { indexedFields, storedEntry } from "../data-sets.ts";
+import { ctimeRecord } from "../../../lib/own-ctimes.ts";
 import { batchOutcome } from "./ufs-actions.ts";
 import { byteRange } from "../tasks.ts";
 import { jobIo } from "../lineage/job-io.ts";
@@ -56,6 +57,9 @@ export type EarlyProperties = Infer<typeof earlyProperties>;
 /** An object store whose clock is ahead of a worker's (positive) or behind it. */
 const wrongClock = struct({ layer: optional(text), offsetMs: signed });
 export type WrongClock = Infer<typeof wrongClock>;
+
+/** For a write-back task with `ctimes`: the records that the masters may lack. */
+const ctimes = fieldSince(18, list(ctimeRecord));
 
 export const taskResult = union({
   listed: {
@@ -124,6 +128,7 @@ export const taskResult = union({
     batch: appended(list(batchOutcome)),
     /** The operation has moved an object to a hidden path on a disk that is nearly full. */
     isNearlyFull: appended(boolean),
+    ctimes,
   },
   jobDone: {
     taskId: unsigned(),
@@ -185,6 +190,7 @@ export const taskResult = union({
     isStillRunning: appended(boolean),
     /** Only for `listDirectory`. */
     wrongClock: appended(wrongClock),
+    ctimes,
   },
   /** One outcome per object of `loadObjects`; absent if the task did not load that object. */
   objectsLoaded: { taskId: unsigned(), objects: list(optional(loadedObject)) },

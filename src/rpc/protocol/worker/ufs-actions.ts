@@ -1,4 +1,5 @@
 /** The changes that write-back tasks apply to a UFS. */
+import { fieldSince } from "../../../lib/codec/additions.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";
 import {
   appended,
@@ -31,6 +32,9 @@ const unlinkedTarget = struct({
  * the object version that Weir expects at the path. Any other version is an external change and
  * must not be replaced, moved or deleted. Directories and Weir's hidden files have no `base`.
  */
+/** A client waits for the UFS to accept or reject the action (worker/writeback/conditional-writes.ts). */
+const isConditional = fieldSince(18, boolean);
+
 export const ufsAction = union({
   /**
    * Uploads a file directly to its final path, creating parents as needed. If `layout` covers only
@@ -79,6 +83,7 @@ export const ufsAction = union({
     keepsMarker: appended(boolean),
     /** For a directory: one that has replaced it is left alone. */
     directory: appended(knownDirectory),
+    isConditional,
   },
   /**
    * Moves an object or tree. Succeeds if already moved. With `unlinked`, an existing target is
@@ -105,6 +110,7 @@ export const ufsAction = union({
     remaining: appended(list(name)),
     /** For a directory: the names of further commit markers, from its path policy. */
     commitMarkers: appended(list(text)),
+    isConditional,
   },
   mkdir: {
     path: name,
@@ -114,6 +120,7 @@ export const ufsAction = union({
     /** Conflicts with a prefix that has keys and no stored rights, unless it shows this owner. */
     isExclusive: appended(boolean),
     mtime: appended(timestamp),
+    isConditional,
   },
   symlink: {
     path: name,

@@ -256,6 +256,104 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       await assertHolds(object.Key);
     });
 
+    for (const hasPrefix of [false, true]) {
+      const what = `the marker of a ${hasPrefix ? "known" : "new"} prefix`;
+      const markerKey = async (name: string) => {
+        if (hasPrefix) await put(weir, `${name}/file`, "data").then(drained);
+        return `${name}/`;
+      };
+      const ownerIn = async (s3: S3, Key: string) =>
+        (await s3.headObject({ Bucket, Key })).Metadata?.["owner"];
+
+      it(`never shows ${what} if it loses in the last instant`, async () => {
+        const key = await markerKey(`lost-${hasPrefix}`);
+        const outside = async () => {
+          await hold(key);
+          assert.equal(await get(weir, key), "NoSuchKey");
+          await put(direct, key, "", { Metadata: { owner: "outside" } });
+          gate.open();
+        };
+        const write = put(weir, key, "", { ...exclusive, Metadata: { owner: "weir" } });
+        await Promise.all([outside(), assertS3Error(write, 412)]);
+        await assertHolds(key, "");
+        assert.equal(await ownerIn(direct, key), "outside");
+      });
+
+      it(`stores ${what} once, before it responds`, async () => {
+        const key = await markerKey(`won-${hasPrefix}`);
+        const { ETag } = await put(weir, key, "", { ...exclusive, Metadata: { owner: "first" } });
+        assert.equal(await ownerIn(direct, key), "first");
+        await assertS3Error(put(weir, key, "", exclusive), 412);
+        await put(weir, key, "", { IfMatch: ETag, Metadata: { owner: "second" } });
+        assert.deepEqual(
+          [await ownerIn(direct, key), await ownerIn(weir, key)],
+          ["second", "second"],
+        );
+        await assertHolds(key, "");
+      });
+    }
+
+    describe("of a delete under a trash policy", () => {
+      const trashed = async (key: string) => (await parts.admin.trash.list(pathOf(key))).length;
+      before(async () => {
+        await parts.admin.mkdir(pathOf("bin"));
+        await parts.admin.policies.set(pathOf("bin"), { trashSeconds: 3600 });
+      });
+
+      for (const hasLink of [false, true]) {
+        it(`deletes ${hasLink ? "a hard link" : "a file"} before it responds, and can restore it`, async () => {
+          const Key = `bin/won-${hasLink}`;
+          const { ETag } = await put(weir, Key, "one");
+          if (hasLink) await parts.admin.link(pathOf(Key), pathOf(`other-link`));
+          await drained();
+          await weir.deleteObject({ Bucket, Key, IfMatch: ETag });
+          assert.equal(await get(direct, Key), "NoSuchKey");
+          if (hasLink) await parts.admin.remove(pathOf(`other-link`));
+          await assertHolds(Key);
+          await parts.admin.trash.restore(pathOf(Key));
+          await assertHolds(Key, "one");
+        });
+      }
+
+      it("fails if an outside writer wins while the object is copied", async () => {
+        const Key = "bin/lost";
+        const { ETag } = await put(weir, Key, "one");
+        await drained();
+        const isCopy = ({ isDone, paths }: { isDone: boolean; paths: readonly string[] }) =>
+          isDone && /kept-[^/]*\/\d/.test(paths[0]!);
+        const outside = gate.holdNext(isCopy).then(async () => {
+          assert.equal(await get(weir, Key), "one");
+          await put(direct, Key, "outside");
+          gate.open();
+        });
+        await Promise.all([
+          outside,
+          assertS3Error(weir.deleteObject({ Bucket, Key, IfMatch: ETag }), 412),
+        ]);
+        await assertHolds(Key, "outside");
+        assert.equal(await trashed(Key), 0);
+        assert.deepEqual(
+          (await keys(direct, ".weir-tmp-kept")).filter((key) => !key.endsWith("/")),
+          [],
+        );
+      });
+    });
+
+    it("fails a delete that the bucket refuses because of its condition", async () => {
+      const Key = "gone/late";
+      const { ETag } = await put(weir, Key, "one", exclusive);
+      const before = tap.beforeCall;
+      using restore = new DisposableStack();
+      restore.defer(() => void (tap.beforeCall = before));
+      tap.beforeCall = async (request) => {
+        if (request.method !== "DELETE" || request.path !== pathOf(Key)) return true;
+        await put(direct, Key, "outside");
+        return { status: 412, code: "PreconditionFailed" };
+      };
+      await assertS3Error(weir.deleteObject({ Bucket, Key, IfMatch: ETag }), 412);
+      await assertHolds(Key, "outside");
+    });
+
     it("makes other writers of the name wait", async () => {
       const rival = hold("lock").then(async () => {
         const created = parts.admin.writeFile(pathOf("lock"), [], { exclusive: true });

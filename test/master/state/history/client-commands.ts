@@ -188,6 +188,17 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     const inode = present.file(({ unpublished }) => unpublished?.session === present.session);
     return { kind: "unlinkConditionally", inode, parent, name };
   },
+  putMarkerConditionally: (present) => ({
+    kind: "putMarkerConditionally",
+    inode: present.file(({ unpublished }) => unpublished?.session === present.session),
+    properties: { headers: {}, tags: { a: "b" } },
+    uid: 7,
+    parent: present.directory(),
+    name: present.name(),
+    below: present.some(names, 2),
+    exclusive: !present.once(4),
+    maxMode: present.once(4) ? 0o700 : undefined,
+  }),
   putMarker: (present) => ({
     kind: "putMarker",
     properties: { headers: {}, tags: { a: "b" } },

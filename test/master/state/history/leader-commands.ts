@@ -240,6 +240,12 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
       inodes: [{ inode, rights: { mode: 0o755, uid: 0, gid: 0 }, mtime: { sec: 1, nsec: 0 } }],
     };
   },
+  recordCtimes: (present) => {
+    const [file, fromNs] = [present.id(present.inodes(() => true)), present.machine.index];
+    const spans = [{ version: "0-0", fromNs: String(fromNs), toNs: String(fromNs + 50) }];
+    const news = { spans, outsideNs: undefined, hasLostName: true, isGone: fromNs % 5 === 0 };
+    return { kind: "recordCtimes", records: [{ file: `${file}-0`, ...news }] };
+  },
   markPrefixes: (present) => ({
     kind: "markPrefixes",
     inodes: [present.id(present.inodes((inode) => inode.hasMarker === false))],

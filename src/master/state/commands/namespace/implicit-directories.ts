@@ -49,7 +49,7 @@ const maxEntryChanges = 10_000;
  */
 export function makeParents(
   context: Context,
-  command: CommandOf<"publish" | "putMarker">,
+  command: CommandOf<"publish" | "putMarker" | "putMarkerConditionally">,
   creator: Pick<Inode, "uid">,
 ): Link {
   const { below = [] } = command;
@@ -73,14 +73,24 @@ export function makeParents(
   return link;
 }
 
-function makePrefix(
-  context: Context,
-  link: Link,
-  { uid, isMarker }: { readonly uid: number; readonly isMarker: boolean },
-): InodeId {
+interface Prefix {
+  readonly uid: number;
+  readonly isMarker: boolean;
+  /** The permissions that it may have at most. */
+  readonly maxMode?: number | undefined;
+}
+
+function makePrefix(context: Context, link: Link, prefix: Prefix): InodeId {
+  const directory = addPrefix(context, link, prefix);
+  if (directory.writeType !== "MUST_CACHE") queueCreate(context, directory);
+  return directory.id;
+}
+
+/** Creates a directory with the rights of a key's prefix, and queues nothing. */
+export function addPrefix(context: Context, link: Link, { uid, isMarker, maxMode }: Prefix): Inode {
   requireValidName(link.name);
   const parent = requireWritableDirectory(context, link.parent);
-  const created = addInode(
+  let created = addInode(
     context,
     {
       kind: "create",
@@ -96,6 +106,8 @@ function makePrefix(
     },
     { isPrefix: true },
   );
+  if (maxMode !== undefined)
+    created = patchInode(context, created.id, { mode: created.mode & (0o7000 | maxMode) });
   const directory = patchInode(context, created.id, {
     isImplicit: isMarker ? undefined : true,
     hasMarker: isMarker || needsMarker(context, created, parent),
@@ -103,8 +115,7 @@ function makePrefix(
   // A prefix that has only inherited the mount's defaults stores no rights either.
   if (!directory.hasMarker && defaultsOf(context.state, parent) && areSameRights(directory, parent))
     noteDefaultRights(context, directory, parent.defaultRights!.layer);
-  if (directory.writeType !== "MUST_CACHE") queueCreate(context, directory);
-  return directory.id;
+  return directory;
 }
 
 export function putMarker(context: Context, command: CommandOf<"putMarker">): StatusResult {
@@ -120,15 +131,21 @@ function markDirectory(context: Context, command: CommandOf<"putMarker">): Inode
   const link = makeParents(context, command, { uid });
   const edge = edgeOf(context.state, link.parent, link.name);
   if (edge === undefined) return makePrefix(context, link, { uid, isMarker: true });
-  const directory = requireWritableDirectory(context, edge.child);
-  if (directory.attributesPending === true) refuse("Stale", `"${link.name}" was found in the UFS`);
-  requireWriteIn(context, directory);
+  const directory = requireMarkable(context, edge.child, link);
   if (directory.isImplicit === true) patchInode(context, directory.id, { isImplicit: undefined });
   else if (command.exclusive && directory.hasMarker === true) {
     refuse("VersionConflict", `the marker "${link.name}/" exists already`);
   }
   setMarker(context, directory, true);
   return directory.id;
+}
+
+/** Returns an existing directory, if the caller may write its marker. */
+export function requireMarkable(context: Context, id: InodeId, { name }: Link): Inode {
+  const directory = requireWritableDirectory(context, id);
+  if (directory.attributesPending === true) refuse("Stale", `"${name}" was found in the UFS`);
+  requireWriteIn(context, directory);
+  return directory;
 }
 
 export function unlinkAndPrune(context: Context, command: CommandOf<"unlink">): StatusResult {

@@ -10,7 +10,7 @@ import { assert } from "../../../../lib/assert.ts";
 import type { InodeId, WriteId } from "../../../../lib/ids.ts";
 import { storageClassField } from "../../../../lib/object-properties.ts";
 import { writeCapabilitiesOf } from "../../../../lib/ufs-capabilities.ts";
-import { pickVersion } from "../../../../rpc/inode-rules/object-versions.ts";
+import { hasGivenTime, pickVersion } from "../../../../rpc/inode-rules/object-versions.ts";
 import type { CommandOf, ResultOf } from "../../../../rpc/protocol/commands.ts";
 import { idsPerLookupRange } from "../../../../rpc/protocol/leader-commands.ts";
 import type { UfsEntry } from "../../../../rpc/protocol/commands/leader-ufs.ts";
@@ -208,8 +208,11 @@ function mergeEntry(
       adoptXattrs(context, inode.id, entry);
     } else if (edgeOf(state, directory.id, entry.name) === undefined) addEntry(context, at, entry);
   } else {
-    if (isRefreshable(inode) && recordsTime(context, inode, link, entry))
+    if (isRefreshable(inode) && recordsTime(context, inode, link, entry)) {
       patchBase(context, link, { object: pickVersion(entry) });
+      if (context.clusterVersion >= 18 && hasOutsideMtime(inode, entry))
+        patchInode(context, inode.id, { mtime: entry.mtime, ctime: context.wallTime });
+    }
     if (isRefreshable(inode) && isUntrackedCopy(state, inode, directory.id, entry)) {
       const tracked = { object: pickVersion(entry), hasLatestCtime: true };
       putBase(context, link, { ...baseOf(state, link), ...tracked });
@@ -266,6 +269,13 @@ function recordsTime(context: Context, file: Inode, link: Link, entry: UfsEntry)
     return hasNewStoreTime(state, link, entry);
   const showsRights = entry.attributesPending !== true || file.attributesPending === true;
   return showsRights && hasUnrecordedTime(state, link, entry);
+}
+
+/** Returns whether another program has put a new mtime into the metadata of a file's object. */
+function hasOutsideMtime(file: Inode, entry: UfsEntry): boolean {
+  const isPending = file.attributesPending ?? entry.attributesPending ?? file.attributesOp;
+  if (isPending !== undefined || file.nlink > 1) return false;
+  return hasGivenTime(entry.mtime, entry) && !hasGivenTime(file.mtime, entry);
 }
 
 /**
@@ -422,7 +432,7 @@ function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
     patchInode(context, inode.id, { mode: inode.mode & ((stored?.mode ?? 0) | 0o1777) });
   adoptBase(context, link, entry, { inode: inode.id, rights: stored ?? base });
   const mayBeOwnChange =
-    context.clusterVersion >= 18 ? isBeingLinked(context.state, inode) : inode.nlink > 1;
+    context.clusterVersion >= 18 ? isBeingLinked(context.state, inode, entry) : inode.nlink > 1;
   if (mayBeOwnChange && !isNewContent) {
     // Weir's own link has changed the ctime, so just record the new fingerprint.
     transition(context, inode.id, { kind: "sourceChanged", patch: { fingerprint } });

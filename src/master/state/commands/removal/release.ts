@@ -1,4 +1,5 @@
 /** Ends the retention of an inode (retain.ts). The callers check permissions. */
+import { conditionalWritesOf } from "../../writeback/reserved-entries.ts";
 import type { MountId } from "../../../../lib/ids.ts";
 import { assert } from "../../../../lib/assert.ts";
 import { protectMoved } from "../../writeback/exposed-drafts.ts";
@@ -82,6 +83,7 @@ export function releaseRetained(context: Context, { id }: Inode): void {
 export function dropIfEmpty(context: Context, mountId: MountId): void {
   const kept = inodeOf(context.state, mountOf(context.state, mountId)!.kept!)!;
   if (kept.childCount > 0) return;
+  if (conditionalWritesOf(context.state).some(({ trash }) => trash?.kept === kept.id)) return;
   forgetFailed(context, kept);
   if (isWritable(context, mountId)) {
     const action = { kind: "delete", path: detachedPathOf(kept)!, of: "emptyDirectory" } as const;

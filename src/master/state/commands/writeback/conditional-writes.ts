@@ -56,6 +56,11 @@ import {
   conditionalWrites,
   conditionalWritesOf,
 } from "../../writeback/reserved-entries.ts";
+import { type ClientProperties, propertyFault } from "../../../../lib/object-properties.ts";
+import type { Timestamp } from "../../../../rpc/protocol/namespace.ts";
+import { propertyLimitsOf } from "../../mounts/buckets.ts";
+import { putProperties, queueProperties } from "../../writeback/properties.ts";
+import { abandonMove, completeTrash, prepareTrash } from "./conditional-trash.ts";
 import { trashSecondsOf } from "../../trash/deletion.ts";
 import { draftOf, sourceOf } from "../../core/file-states.ts";
 
@@ -67,6 +72,7 @@ interface Change {
   readonly file: Inode;
   readonly old: Inode | undefined;
   readonly completes?: UploadCompletion | undefined;
+  readonly more?: Pick<ConditionalWrite, "properties" | "trash">;
 }
 
 /** Returns whether queued operations will change the UFS object of a name or of its hard links. */
@@ -85,14 +91,19 @@ export function hasPendingWriteback(reader: PointReader, link: Link): boolean {
   );
 }
 
+/**
+ * Returns the mtime by which a retry recognizes its object. A bucket gives other writers' objects whole
+ * seconds, so with such an mtime, two creators of an empty lock file could both win.
+ */
+export function uniqueTime({ wallTime: { sec, nsec } }: Context): Timestamp {
+  return { sec, nsec: Math.max(nsec, 1_000_000) };
+}
+
 /** Queues the upload of an unnamed file to `link`. The caller has checked the permissions. */
 export function queueConditionalUpload(context: Context, change: Change): void {
   const { link, file } = change;
   const { id: inode, version, size } = file;
-  // A retry recognizes its object by bytes and mtime. A bucket gives other writers' objects whole
-  // seconds, so with such an mtime, two creators of an empty lock file could both win.
-  const { sec, nsec } = context.wallTime;
-  patchInode(context, inode, { mtime: { sec, nsec: Math.max(nsec, 1_000_000) } });
+  patchInode(context, inode, { mtime: uniqueTime(context) });
   ensureParents(context, link.parent);
   const path = requirePath(context, link);
   begin(context, change, { kind: "persist", path, inode, version, size, primary: true });
@@ -116,39 +127,52 @@ function requireQuotas(context: Context, { link, file, old }: Change): void {
   }
 }
 
-export function unlinkConditionally(
-  context: Context,
-  command: CommandOf<"unlinkConditionally">,
-): ResultOf<"unlinkConditionally"> {
-  const file = requireInode(context, command.inode);
+/** Returns the unnamed file that is to record the outcome of a write without content. */
+export function requireReceipt(context: Context, id: InodeId): Inode {
+  const file = requireInode(context, id);
   if (file.unpublished?.session !== context.session || file.conditional !== undefined) {
     refuse("LeaseLost", "it is not an unnamed temporary file that this session created");
   }
   requireOutsideUpload(context, file);
+  return file;
+}
+
+export function unlinkConditionally(
+  context: Context,
+  command: CommandOf<"unlinkConditionally">,
+): ResultOf<"unlinkConditionally"> {
+  const file = requireReceipt(context, command.inode);
   const parent = requireWritableDirectory(context, command.parent);
   const link = { parent: parent.id, name: command.name };
   const old = requireInode(context, requireEdge(context, parent, link.name).child);
   requireRemovable(context, parent, old);
   if (draftOf(old) !== undefined) refuse("Conflict", `"${link.name}" is being written`);
   requireExpected(old, command.expected);
-  // A file for the trash must not be deleted first. Its rename still spares any other object.
-  if (old.kind !== "file" || !ufsMayHave(old) || trashSecondsOf(context, old, link) > 0) {
+  const seconds = trashSecondsOf(context, old, link);
+  if (old.kind !== "file" || !ufsMayHave(old) || (seconds > 0 && context.clusterVersion < 18)) {
     setOutcome(context, file.id, "applied");
     return unlinkAndPrune(context, { kind: "unlink", ...link, held: false, prune: true });
   }
-  const inode = old.nlink === 1 && sourceOf(old) !== undefined ? old.id : undefined;
   const path = requirePath(context, link);
-  begin(context, { link, file, old }, { kind: "delete", path, of: "file", inode });
+  const trash = seconds > 0 ? prepareTrash(context, old, link, seconds) : undefined;
+  const change = { link, file, old, more: { ...(trash && { trash: trash.reservation }) } };
+  if (trash?.to === undefined) {
+    const inode = old.nlink === 1 && sourceOf(old) !== undefined ? old.id : undefined;
+    begin(context, change, { kind: "delete", path, of: "file", inode });
+  } else {
+    const to = requirePath(context, trash.to);
+    begin(context, change, { kind: "rename", from: path, to, of: "file", inode: old.id });
+  }
   return {};
 }
 
-function requirePath({ state }: Context, link: Link): string {
+export function requirePath({ state }: Context, link: Link): string {
   return ufsPathOfLink(state, link) ?? refuse("NotFound", `directory ${link.parent} was removed`);
 }
 
-function begin(context: Context, change: Change, action: WritebackOpAction): void {
+export function begin(context: Context, change: Change, action: WritebackOpAction): void {
   const { state } = context;
-  const { link, file, old, completes } = change;
+  const { link, file, old, completes, more } = change;
   const { parent, name } = link;
   if (old !== undefined && draftOf(old) === undefined) requireNoOtherLease(context, old);
   if ((draftOf(old) ?? old?.lease) !== undefined) refuse("Conflict", `"${name}" is being written`);
@@ -157,9 +181,10 @@ function begin(context: Context, change: Change, action: WritebackOpAction): voi
   const writes = conditionalWritesOf(state);
   if (writes.length >= maxWrites) refuse("Locked", "too many conditional writes are in flight");
   const { mountId } = requireInode(context, parent);
-  const op = queue(context, { mountId, action, directories: [parent], isConditional: true });
+  const directories = more?.trash?.kept === undefined ? [parent] : [parent, more.trash.kept];
+  const op = queue(context, { mountId, action, directories, isConditional: true });
   const growthBytes = action.kind === "persist" ? Math.max(0, file.size - (old?.size ?? 0)) : 0;
-  const write = { op, parent, name, file: file.id, old: old?.id, growthBytes, completes };
+  const write = { op, parent, name, file: file.id, old: old?.id, growthBytes, completes, ...more };
   state.write(conditionalWrites, conditionalWritesKey, [...writes, write]);
   setOutcome(context, file.id, "pending");
   context.notes.events.push({ kind: "persistRequested", inode: file.id });
@@ -172,7 +197,7 @@ function begin(context: Context, change: Change, action: WritebackOpAction): voi
 export function endConditional(
   context: Context,
   op: WritebackOp,
-  done: Pick<CommandOf<"ufsDone">, "error" | "skipped" | "movedToUnlinkedPath">,
+  done: Pick<CommandOf<"ufsDone">, "error" | "skipped" | "movedToUnlinkedPath" | "stored">,
   finish?: () => void,
 ): void {
   const { state } = context;
@@ -192,7 +217,8 @@ export function endConditional(
   // A TTL or a recursive removal does not wait for the reservation. The write then counts as a
   // change made outside Weir.
   const isReachable = ufsPathOfLink(state, write) !== undefined && !isRetained(state, parent);
-  if (outcome === "applied" && isReachable && edgeOf(state, parent, name)?.child === write.old) {
+  const isCurrent = isReachable && edgeOf(state, parent, name)?.child === write.old;
+  if (outcome === "applied" && isCurrent) {
     changeEntry(context, op, write);
     if (done.movedToUnlinkedPath === true && write.old !== undefined) {
       if (requireInode(context, write.old).nlink === 0)
@@ -208,28 +234,51 @@ export function endConditional(
     dequeueOp(context, op);
     if (done.movedToUnlinkedPath === true && write.old !== undefined)
       queueUnlinkedDelete(context, op.mountId, write.old);
+    if (op.action.kind === "rename") {
+      const mayBeMoved = outcome === "failed" && isCurrent && finish !== undefined;
+      abandonMove(context, op, write, { mayBeMoved, stored: done.stored });
+    }
   }
   releaseName(context, write);
   undoJoin(context, requireInode(context, write.file));
   retireInode(context, write.file);
   // After a failure, the UFS may have an object in the directory, or the mount may be going away.
-  if (isReachable && outcome !== "failed") prune(context, parent);
+  if (op.action.kind === "mkdir") {
+    if (isCurrent && finish !== undefined) prune(context, write.old!);
+  } else if (isReachable && outcome !== "failed") prune(context, parent);
 }
 
 function changeEntry(context: Context, op: WritebackOp, write: ConditionalWrite): void {
   const link = { parent: write.parent, name: write.name };
-  if (write.old !== undefined) {
-    const old = requireInode(context, write.old);
-    const needsSuccessor = old.nlink > 1 && sourceOf(old) !== undefined;
-    if (needsSuccessor && isPrimaryLink(context.state, old, link)) promoteHardLink(context, old);
-    forgetFileLink(context, requireInode(context, old.id), link);
-  }
+  if (op.action.kind === "mkdir") return markWritten(context, write.old!, write.properties!);
+  if (write.trash !== undefined)
+    return completeTrash(context, op, write, (old) => forgetReplaced(context, old, link));
+  if (write.old !== undefined) forgetReplaced(context, requireInode(context, write.old), link);
   if (op.action.kind !== "persist") return;
   const named = { nlink: 1, unpublished: undefined, ctime: context.wallTime };
   addLink(context, patchInode(context, write.file, named), link);
 }
 
-function setOutcome(
+/** Unlinks a file whose object at `link` the UFS has already replaced or deleted. */
+export function forgetReplaced(context: Context, old: Inode, link: Link): void {
+  const needsSuccessor = old.nlink > 1 && sourceOf(old) !== undefined;
+  if (needsSuccessor && isPrimaryLink(context.state, old, link)) promoteHardLink(context, old);
+  forgetFileLink(context, requireInode(context, old.id), link);
+}
+
+/** Records that a directory has a marker, and queues the marker's properties. */
+export function markWritten(context: Context, id: InodeId, properties: ClientProperties): void {
+  const directory = patchInode(context, id, {
+    isImplicit: undefined,
+    hasMarker: true,
+    ctime: context.wallTime,
+  });
+  // The mount may have got other limits since they were checked, and nothing can be refused any more.
+  if (propertyFault(properties, propertyLimitsOf(context.state, directory)) === undefined)
+    queueProperties(context, putProperties(context, directory, properties));
+}
+
+export function setOutcome(
   context: Context,
   file: InodeId,
   state: ConditionalOutcome["state"],

@@ -1,0 +1,75 @@
+/**
+ * Passes the records of local files' ctimes (lib/own-ctimes.ts) between the metastore and write-back tasks.
+ *
+ * Operations on two names of a file may run at once. On two workers, each would take the other's ctime for
+ * an outside change. So all tasks that may change a file with hard links go to one worker. That worker also
+ * still has the records of the results that an election has lost.
+ */
+import { batchesOf } from "../../../lib/collections/batches.ts";
+import type { WorkerId } from "../../../lib/ids.ts";
+import { anyLayer } from "../../../lib/ufs-capabilities.ts";
+import { actionsOf, basesOf, localFilesOf } from "../../../rpc/protocol/worker/local-files.ts";
+import type { TaskResult } from "../../../rpc/protocol/worker/task-results.ts";
+import type { UfsAction } from "../../../rpc/protocol/worker/ufs-actions.ts";
+import type { LeaderContext } from "../../runtime/leader-loop.ts";
+import { clusterOf, mountOf, workersOf } from "../../state/core/queries.ts";
+import { ctimeRecordOf } from "../../state/writeback/ctime-records.ts";
+import type { NewTask, Placement, TaskDispatcher } from "../../workers/task-dispatcher.ts";
+
+/** Kept small, because applying an entry blocks the event loop. */
+const recordsPerEntry = 500;
+
+type Options = LeaderContext & { readonly dispatcher: TaskDispatcher };
+type WritebackTask = Extract<NewTask, { kind: "writebackOp" }>;
+
+/**
+ * Runs a write-back task, and returns its result once the records in it are committed. With `isUnpinned`,
+ * any worker may run it, because the usual one may lack a disk.
+ * @throws WeirError as `TaskDispatcher.run` and `propose`
+ */
+export async function runWriteback(
+  options: Options,
+  task: WritebackTask,
+  placement: Placement,
+  { isUnpinned = false } = {},
+): Promise<TaskResult> {
+  const { reader, dispatcher, propose, leaderTerm } = options;
+  const isLocal = anyLayer(mountOf(reader, task.mount.id), (can) => can.hasCtimeFingerprint);
+  if (!isLocal || clusterOf(reader)!.version < 18)
+    return dispatcher.run(task, placement, leaderTerm.signal);
+  const ctimes = localFilesOf(task).flatMap((file) => ctimeRecordOf(reader, file) ?? []);
+  const isPinned = !isUnpinned && (ctimes.length > 0 || actionsOf(task).some(mayChangeLinks));
+  const only = isPinned ? workerForLinks(options, task) : undefined;
+  const result = await dispatcher.run(
+    { ...task, ctimes },
+    only === undefined ? placement : { ...placement, only, prefer: [] },
+    leaderTerm.signal,
+  );
+  const reported = "ctimes" in result ? result.ctimes : undefined;
+  for (const records of batchesOf(reported ?? [], recordsPerEntry))
+    await propose([{ kind: "recordCtimes", records }], leaderTerm.signal);
+  return result;
+}
+
+function mayChangeLinks(action: UfsAction): boolean {
+  if (action.kind === "persist" && action.layout.status.nlink > 1) return true;
+  const bases = basesOf(action);
+  // A hidden file has no base version, and may be a link of any other.
+  const deletesFiles =
+    action.kind === "deleteFiles" || (action.kind === "delete" && action.of === "file");
+  return bases.some((base) =>
+    base === undefined
+      ? deletesFiles
+      : (base.hasUnknownLinks ?? base.copyOf ?? base.linked ?? base.linkTo) !== undefined,
+  );
+}
+
+function workerForLinks(
+  { reader, dispatcher }: Options,
+  task: WritebackTask,
+): WorkerId | undefined {
+  return workersOf(reader)
+    .map(({ id }) => id)
+    .sort((one, other) => one - other)
+    .find((id) => dispatcher.isResponsive(id, task.mount.id));
+}

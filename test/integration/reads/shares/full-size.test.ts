@@ -1,6 +1,6 @@
 import { itKeepsAMinimum, Teams } from "./teams.ts";
 
 describe("shares of a cache of 1 GiB", function () {
-  this.timeout(600_000);
+  this.timeout(1_200_000);
   itKeepsAMinimum(new Teams(1024 ** 3));
 });

@@ -141,9 +141,11 @@ export const plantedBugs: readonly PlantedBug[] = [
   {
     bug: {
       name: "evicts the only replica",
-      file: "src/worker/eviction/eviction.ts",
-      find: "return !candidate.dirty && isMovable(candidate);",
-      replace: "return isMovable(candidate);",
+      // Both the index and `isEvictable` keep dirty replicas, so a bug in one of them has no effect.
+      file: "src/worker/storage/sink.ts",
+      find: "onEnd: () => this.#sinks.delete(key),",
+      replace:
+        "onEnd: () => this.#sinks.delete(key) && this.#blockStore.tracked.markClean(blockFile, false),",
     },
     workload: "bytes",
     nemesis: "none",

@@ -6,7 +6,7 @@
 import { spawn } from "node:child_process";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { join, resolve } from "node:path";
+import { dirname, join, resolve } from "node:path";
 import { readCommandLine, refuse } from "../../scripts/command-line.ts";
 import { type Bug, misplaced, plant } from "../../test/mutation/mutant.ts";
 import { copyTree } from "../../test/mutation/tree.ts";
@@ -71,7 +71,8 @@ for (const signal of ["SIGINT", "SIGTERM"] as const) {
 }
 copyTree(root, place);
 // The copy has no Git history, but shares the cache of released builds.
-if (chosen.some(({ workload }) => workload === "upgrade")) await releasedBuild(oldFormat);
+if (chosen.some(({ workload }) => workload === "upgrade"))
+  process.env["WEIR_TEST_RELEASED_BUILDS"] = dirname(await releasedBuild(oldFormat));
 
 process.stdout.write("| planted bug | workload | nemesis | found after | by |\n");
 process.stdout.write("| --- | --- | --- | ---: | --- |\n");

@@ -1,5 +1,6 @@
 /** Changes the rights, times, properties and markers of UFS entries. */
 import { hasGivenTime } from "../../rpc/inode-rules/object-versions.ts";
+import { lru } from "../../lib/collections/lru.ts";
 import { appliedChanges } from "../../lib/mirrored-xattrs.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import {
@@ -26,6 +27,9 @@ import {
 } from "./actions.ts";
 import { keepingTouch, withOwnChanges } from "./change-times.ts";
 import { isRewritten, withExpectedTimes } from "./found-versions.ts";
+
+/** The fingerprints that this process's updates have left. A task may run twice, and must know its own. */
+const ownResults = lru<string, boolean>(1000);
 
 /** Changes the properties of an object or marker, unless another program has replaced it. */
 export async function setProperties(
@@ -113,6 +117,7 @@ export async function setAttributes(
   const changedTo = isVoid
     ? seen.fingerprint
     : await ufs.setAttributes(path, { ...patch, mtime, hasMarker }, options);
+  if (!isVoid && changedTo !== undefined) ownResults.set(changedTo, true);
   const fingerprint = keepingTouch({ known, seen }, changedTo);
   // A mount without attributes changes nothing, and returns no fingerprint.
   const isIgnored = changedTo === undefined && layeringOf(ufs).mayIgnoreAttributes;
@@ -158,7 +163,10 @@ async function ctimeBefore(
   // An earlier attempt has changed the ctime, and perhaps the mtime. Without one, `cp -p` may have set the
   // same attributes. The masters note attempts only since they keep records.
   const isRetry =
-    base!.updateOp !== undefined || base!.uploads.length > 0 || !attempt.reportsCtimes;
+    base!.updateOp !== undefined ||
+    ownResults.has(seen.fingerprint) ||
+    base!.uploads.length > 0 ||
+    !attempt.reportsCtimes;
   const retimed = withChangeTimeOf(known, seen.fingerprint);
   return { known: await withOwnChanges(attempt, { known: retimed, seen }, { isDone: isRetry }) };
 }

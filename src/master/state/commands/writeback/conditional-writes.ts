@@ -250,10 +250,10 @@ export function endConditional(
 
 function changeEntry(context: Context, op: WritebackOp, write: ConditionalWrite): void {
   const link = { parent: write.parent, name: write.name };
-  if (op.action.kind === "mkdir") return markWritten(context, write.old!, write.properties!);
-  if (write.trash !== undefined)
-    return completeTrash(context, op, write, (old) => forgetReplaced(context, old, link));
-  if (write.old !== undefined) forgetReplaced(context, requireInode(context, write.old), link);
+  const forget = (old: Inode) => forgetReplaced(context, old, link);
+  if (op.action.kind === "mkdir") markWritten(context, write.old!, write.properties!);
+  else if (write.trash !== undefined) completeTrash(context, op, write, forget);
+  else if (write.old !== undefined) forget(requireInode(context, write.old));
   if (op.action.kind !== "persist") return;
   const named = { nlink: 1, unpublished: undefined, ctime: context.wallTime };
   addLink(context, patchInode(context, write.file, named), link);

@@ -288,7 +288,11 @@ export class BlockLoader {
     const { blockFile, offset, length, cache, holders } = range;
     const [key, end] = [stripeKey(this.#options.blockStore, range, offset), offset + length];
     await Promise.all([lookUp(this.#options.blockStore, range, offset), peers?.refresh()]);
-    if (this.#origins.hinted.has(key) || this.#fetcher.fetchAt(range, offset) !== undefined) return;
+    if (this.#origins.hinted.has(key)) return;
+    // A page fault causes several reads. The first sends a split hint, and the second overtakes that and
+    // fetches its first pages. The rest is still wanted, but memory would get those pages a second time.
+    const isSplit = range.requestPages !== undefined && cache && blockStore.uses.hasRoomFor(length);
+    if (!isSplit && this.#fetcher.fetchAt(range, offset) !== undefined) return;
     if (blockStore.stripes.find(range, offset, end)?.end === end) return;
     this.#excuse(signal, ufs);
     if (cache && (await this.#offer(range, offset, end, signal))) return;

@@ -169,6 +169,18 @@ describe("locating pages for a co-located client", () => {
     pages.close();
   }).timeout(30_000);
 
+  it("stops waiting for a range that never finishes arriving", async () => {
+    let calls = 0;
+    const call = async () => {
+      assert.ok(++calls <= 1000);
+      return { paths: [], places: [], isLoading: true };
+    };
+    const [pages, range] = [new LocatedPages(systemClock), rangeOf(1, 0, pageBytes)];
+    assert.equal(await pages.locate({ id: 1, connection: { call } } as never, [range]), "missed");
+    assert.deepEqual([calls, pages.has(range, range.length)], [41, false]);
+    pages.close();
+  });
+
   it("locates written data", async () => {
     await write(writers, blockFileOf(1), bytes);
     assert.deepEqual((await locate(rangeOf(2, 10, 270_000)))?.range, [0, 300_000]);

@@ -467,6 +467,41 @@ describe("the block loader", () => {
     await hold(2, 0, MiB, "prefetch", MiB);
   });
 
+  it("fetches no part of a split hint again if another part is refused", async () => {
+    await start();
+    const admits = blockStore.admits.bind(blockStore);
+    blockStore.admits = (...args) => args[3] !== 1 && admits(...args);
+    const request = { ...requestOf(1, 0, 3 * pageBytes), requestPages: 1 };
+    await assert.rejects(loader.hint(request, request.ufs, never), { code: "NoSpace" });
+    await loader.settle();
+    assert.deepEqual([storeReads.length, loader.storeBytes], [2, 2 * pageBytes]);
+  });
+
+  it("loads the rest of a split hint whose first page is being fetched", async () => {
+    await start();
+    const go = closeGate();
+    const reading = hold(1, 0, 1);
+    await until(() => storeReads.length === 1, "the read to start");
+    const request = { ...requestOf(1, 0, 3 * pageBytes), requestPages: 1 };
+    const hinting = loader.hint(request, request.ufs, never);
+    await nextTurn();
+    go();
+    await Promise.all([reading, hinting]);
+    assert.deepEqual([storeReads.length, pagesOf(1).bytes], [3, 3 * pageBytes]);
+  });
+
+  it("accepts the offer of a range that it is fetching, whatever its room", async () => {
+    await start();
+    const go = closeGate();
+    const offer = { ...requestOf(1, 0, MiB), offeredRoomBytes: 0 };
+    const first = loader.load(offer, offer.ufs, never);
+    await until(() => storeReads.length === 1, "the fetch to start");
+    const again = loader.load({ ...offer, offeredRoomBytes: 2 ** 40 }, offer.ufs, never);
+    go();
+    await Promise.all([first, again]);
+    assert.equal(loader.storeBytes, MiB);
+  });
+
   for (const cache of [true, false]) {
     it(`serves a reader beside a flood of hinted files ${cache ? "for the tiers" : "for memory"}`, async () => {
       await start();

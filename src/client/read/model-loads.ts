@@ -5,7 +5,7 @@
  * therefore recognized by their file names, and the shards of a model share one account.
  *
  * Invariants
- * 1. A header, a footer, and a scan that starts like `head` load nothing.
+ * 1. A footer and a scan that starts like `head` load nothing, and a header only those of the next shards.
  * 2. Loading stops at `loadRatio` times the bytes of tensors that were read.
  * 3. No page is requested twice while its shard stays open.
  */
@@ -21,9 +21,13 @@ import { jitterBytes } from "./streams.ts";
 import { maxWindowBytes } from "./window-size.ts";
 
 const MiB = 1024 * 1024;
-/** A cache of the Hugging Face Hub names its files by their hashes. */
-const weightsPath =
-  /\.(?:safetensors|gguf|distcp|pt|pth|ckpt)$|pytorch_model[^/]*\.bin$|(?:^|\/)models--[^/]+\/blobs\/[^/]+$/;
+const weightsPaths = [
+  /\.(?:safetensors|gguf|distcp|pt|pth|ckpt|onnx(?:[._]data(?:_\d+)?)?)$/,
+  /(?:pytorch_model|(?:^|\/)ggml-)[^/]*\.bin$/,
+  // The caches of the Hugging Face Hub and of Ollama name their files by their hashes.
+  /(?:^|\/)models--[^/]+\/blobs\/[^/]+$/,
+  /(?:^|\/)blobs\/sha256-[\da-f]{64}$/,
+];
 /** The part of a path in which the shards of one model differ. */
 const shardNumber = /\d+(?=-of-\d+\.\w+$)|__\d+_\d+(?=\.distcp$)|(?<=\/blobs\/)[^/]+$/;
 /** Only these shards are known to follow each other. */
@@ -37,13 +41,28 @@ const maxKernelBytes = 5 * MiB;
 const loadRatio = 16;
 /** A cloud serves each request slowly. This is half of what a worker sends to one UFS. */
 const maxRequests = 128;
-const maxRequestBytes = 2 * MiB;
+/**
+ * The first round of requests is for single pages, so that the reader soon goes on. Later ones are larger,
+ * because `maxRequests` would otherwise limit the speed, and each costs the worker as much as a MiB.
+ */
+const requestSizes = [
+  { untilBytes: maxRequests * pageBytes, pages: 1 },
+  { untilBytes: 64 * MiB, pages: MiB / pageBytes },
+  { untilBytes: Infinity, pages: (2 * MiB) / pageBytes },
+];
+const headersAhead = 4;
+const headerRequestPages = 2;
 /** After this time without a read of a tensor, the load of a model is over. */
 const idleMs = 5000;
 
 export interface ShardSource extends LoadSource {
   /** Opens the file with the next name, if finding that is cheap. Never rejects. */
-  openNext(): Promise<{ layout: FileLayout; source: ShardSource } | undefined>;
+  openNext(): Promise<NextShard | undefined>;
+}
+
+interface NextShard {
+  readonly layout: FileLayout;
+  readonly source: ShardSource;
 }
 
 type Limits = Pick<ReadBudget, "clock" | "cacheBytes">;
@@ -68,7 +87,7 @@ export class ModelLoads {
 }
 
 function modelKeyOf({ ufs }: FileLayout): string | undefined {
-  if (ufs === undefined || !weightsPath.test(ufs.path)) return undefined;
+  if (ufs === undefined || !weightsPaths.some((each) => each.test(ufs.path))) return undefined;
   return `${ufs.mountId} ${ufs.path.replace(shardNumber, "")}`;
 }
 
@@ -120,6 +139,7 @@ export class Shard {
     const isHead = offset <= scanned + jitterBytes && concurrentBytes <= maxKernelBytes;
     this.#scans.set(source, isHead ? Math.max(scanned, offset + length) : -Infinity);
     if (isHead) return;
+    if (offset + length <= edgeBytes) void this.#model.onHeader(range, source);
     const before = this.#tensors.bytes;
     const [from, to] = [
       Math.max(offset, edgeBytes),
@@ -128,6 +148,16 @@ export class Shard {
     this.#tensors.addRounded({ offset: from, length: to - from });
     this.#latest = { position: offset, source };
     this.#model.onRead(this, this.#tensors.bytes - before);
+  }
+
+  /** Loads the start of a range, unless that was requested before. */
+  loadHeader({ offset, length }: ReadRange, source: LoadSource): void {
+    const gap = this.#requested.gapIn(offset, offset + length);
+    const end = gap && source.partEnd(gap.offset, offset + length - gap.offset);
+    if (gap === undefined || end === undefined) return;
+    const range = { offset: gap.offset, length: end - gap.offset };
+    this.#requested.addTouched(range);
+    void source.load(range, headerRequestPages);
   }
 
   /** Opens the next file, the first time that it is called. */
@@ -198,6 +228,30 @@ class Model {
     this.#advance();
   }
 
+  /** transformers reads the headers of all shards in turn before any tensor, with a round trip for each. */
+  async onHeader(range: ReadRange, first: ShardSource): Promise<void> {
+    this.#endIfIdle();
+    if (this.#readBytes > 0 || !numberedPath.test(this.#key)) return;
+    // These are left from programs that have read no tensor.
+    if (this.#unopened.size > 2 * headersAhead) this.#unopened.clear();
+    for (let [source, left] = [first, headersAhead]; left > 0; left--) {
+      const next = await source.openNext();
+      if (next === undefined || modelKeyOf(next.layout) !== this.#key) return;
+      ({ source } = next);
+      if (!this.#isKnown(next)) this.#ahead(next).loadHeader(range, source);
+    }
+  }
+
+  /** Returns whether the program has a shard already, or loads go to it. */
+  #isKnown({ layout: { status } }: NextShard): boolean {
+    const isLoading = this.#shards.values().some(({ inode }) => inode === status.inode);
+    return isLoading || this.#begun.has(status.inode);
+  }
+
+  #ahead({ layout: { status }, source }: NextShard): Shard {
+    return this.#unopened.getOrInsertComputed(status.inode, () => new Shard(this, status, source));
+  }
+
   #endIfIdle(): void {
     const isIdle = this.#limits.clock.monotonicMs() - this.#readAtMs > idleMs;
     if (!isIdle || this.#requests > 0 || this.#readBytes === 0) return;
@@ -234,20 +288,13 @@ class Model {
   /** Most loaders open a shard only when they have finished the one before it. */
   async #openAfter(earlier: Shard): Promise<void> {
     const next = await earlier.openNext();
-    if (next === undefined || modelKeyOf(next.layout) !== this.#key) return;
-    const { status } = next.layout;
-    const isKnown = this.#shards.values().some(({ inode }) => inode === status.inode);
-    if (isKnown || this.#begun.has(status.inode)) return;
-    const shard = new Shard(this, status, next.source);
-    this.#unopened.set(status.inode, shard);
-    this.#shards.add(shard);
+    if (next === undefined || modelKeyOf(next.layout) !== this.#key || this.#isKnown(next)) return;
+    this.#shards.add(this.#ahead(next));
     this.#advance();
   }
 
   async #load(range: ReadRange, source: LoadSource): Promise<void> {
-    // The first requests are small, so that there are many of them, and the reader soon goes on.
-    const wanted = 2 ** Math.floor(Math.log2(this.#readBytes / MiB) / 2);
-    const requestPages = Math.max(1, Math.min(wanted, maxRequestBytes / pageBytes));
+    const requestPages = requestSizes.find((each) => this.#loadedBytes < each.untilBytes)!.pages;
     const requests = Math.ceil(range.length / (requestPages * pageBytes));
     this.#loadedBytes += range.length;
     this.#requests += requests;

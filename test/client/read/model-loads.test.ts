@@ -49,11 +49,12 @@ function worldOf({ cache = 8192, outcome = () => Promise.resolve(true) } = {}) {
 }
 
 describe("loading a model's weights", () => {
-  it("recognizes weights by their names, also in a cache of the Hub", () => {
+  it("recognizes weights by their names, also in the caches of the Hub and Ollama", () => {
     const { open } = worldOf();
     const weights = ["a.safetensors", "q4.gguf", "step/__0_0.distcp", "pytorch_model-1-of-2.bin"];
-    for (const path of [...weights, "hub/models--a--b/blobs/0fe3"])
-      assert.ok(open(path).shard, path);
+    const exported = ["onnx/model.onnx", "model.onnx_data_1", "model.onnx.data", "ggml-base.bin"];
+    const hashed = ["hub/models--a--b/blobs/0fe3", `ollama/blobs/sha256-${"0f".repeat(32)}`];
+    for (const path of [...weights, ...exported, ...hashed]) assert.ok(open(path).shard, path);
     for (const path of ["a.parquet", "tokens.bin", "hub/datasets--a--b/blobs/0fe3", "a.pt/b"])
       assert.equal(open(path).shard, undefined, path);
   });
@@ -67,6 +68,22 @@ describe("loading a model's weights", () => {
     assert.ok(counts.requests >= 128, JSON.stringify(counts));
     await read(100, 200);
     assert.ok(counts.requests <= 128 + 32, JSON.stringify(counts));
+  });
+
+  it("needs few requests after the first round", async () => {
+    const { counts, open } = worldOf();
+    await open(shardName(1)).read(100, 900);
+    assert.ok(counts.requests <= 128 + 32 + counts.loaded / 2, JSON.stringify(counts));
+  });
+
+  it("loads only the headers of the next four shards with a header", async () => {
+    const { counts, open } = worldOf();
+    const chain = (names: string[]) =>
+      names.reduceRight((next, name) => open(name, 128, next), open("m/last", 128));
+    await chain([1, 2, 3, 4, 5, 6].map(shardName)).read(0, 2);
+    assert.equal(counts.loaded, 4 * 2);
+    await chain(["a/1-of-2.gguf", "a/2-of-2.gguf", "a/other.gguf"]).read(0, 2);
+    assert.equal(counts.loaded, 5 * 2);
   });
 
   it("has nearly every tensor ready, in any order, and also those of the next shards", async () => {

@@ -3,11 +3,12 @@
  * process can read its tier directories, whatever its host name.
  *
  * Invariants
- * 1. The worker has verified each file (`worker/storage/whole-files.ts`).
+ * 1. The worker has verified each file (`worker/storage/whole-files.ts`), and has confirmed that at
+ *    most `shareMs` ago. The file's ctime has not changed since.
  * 2. An open file is leased, so that its worker does not evict it and count its space as free. A lost
  *    lease is taken again. The bytes do not depend on it, because they stay readable after an unlink.
  */
-import type { BlockFileId } from "../../blocks/types.ts";
+import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { hasCode } from "../../lib/errors.ts";
 import type { WorkerId } from "../../lib/ids.ts";
@@ -25,6 +26,11 @@ import { openForReading } from "./shared-directory.ts";
 
 /** A worker may verify or copy a file for a moment before it responds. */
 const openTimeoutMs = 2 * callTimeoutMs;
+/**
+ * For this long, further opens of a read-only file that is still open need no request. Every rank of a
+ * loader opens each shard twice, and on a busy host each request would wait for the worker's turn.
+ */
+const shareMs = 1000;
 
 export interface WantedFile {
   readonly blockFile: BlockFileId;
@@ -41,11 +47,25 @@ interface Hold extends WantedFile {
   shared?: ColocatedWorker | undefined;
 }
 
+interface OpenFile extends Omit<LocalFile, "version"> {
+  isUnchanged(): Promise<boolean>;
+}
+
+/** One attempt to open a file, and the number of opens that use its result. */
+interface Share {
+  readonly key: string;
+  readonly opening: Promise<OpenFile | undefined>;
+  readonly untilMs: number;
+  users: number;
+}
+
 export class LocalStorage {
   readonly sharing: ColocatedWorkers;
   readonly #clock: Clock;
   readonly #logger: Logger;
   readonly #holds = new Set<Hold>();
+  /** The latest share of each read-only file, while it has users. */
+  readonly #shares = new Map<string, Share>();
   #lastLease = 0;
 
   constructor(options: Omit<ColocatedWorkersOptions, "onLost">) {
@@ -69,6 +89,41 @@ export class LocalStorage {
     wanted: WantedFile,
     workers: readonly WorkerId[],
   ): Promise<Omit<LocalFile, "version"> | undefined> {
+    const key = `${blockFileName(wanted.blockFile)} ${wanted.size}`;
+    const recent = this.#shares.get(key);
+    if (recent !== undefined && this.#clock.monotonicMs() < recent.untilMs) {
+      const file = await this.#use(recent);
+      if (file === undefined || (await file.isUnchanged())) return file;
+      file.release();
+    }
+    const untilMs = this.#clock.monotonicMs() + shareMs;
+    const share = { key, opening: this.#openOnAny(wanted, workers), untilMs, users: 0 };
+    if (wanted.isImmutable) this.#shares.set(key, share);
+    return await this.#use(share);
+  }
+
+  async close(): Promise<void> {
+    this.#holds.clear();
+    this.#shares.clear();
+    this.sharing.close();
+  }
+
+  async #use(share: Share): Promise<OpenFile | undefined> {
+    share.users++;
+    const file = await share.opening;
+    let isUsed = true;
+    const release = () => {
+      if (!isUsed) return;
+      isUsed = false;
+      if (--share.users > 0) return;
+      if (this.#shares.get(share.key) === share) this.#shares.delete(share.key);
+      file?.release();
+    };
+    if (file === undefined) release();
+    return file && { ...file, release };
+  }
+
+  async #openOnAny(wanted: WantedFile, workers: readonly WorkerId[]) {
     for (const worker of new Set(workers)) {
       const hold: Hold = { lease: ++this.#lastLease, worker, ...wanted };
       this.#holds.add(hold);
@@ -79,25 +134,21 @@ export class LocalStorage {
     return undefined;
   }
 
-  async close(): Promise<void> {
-    this.#holds.clear();
-    this.sharing.close();
-  }
-
-  async #open(hold: Hold) {
+  async #open(hold: Hold): Promise<OpenFile | undefined> {
     const { shared, path, fileId } = (await this.#lease(hold)) ?? {};
     const directory = shared?.directoryOf(path!);
     if (directory === undefined) return undefined;
     const file = await openForReading(directory, path!);
-    let isOpen = true;
     const release = () => {
-      if (isOpen) void file.close().catch(() => undefined);
-      isOpen = false;
+      void file.close().catch(() => undefined);
       this.#end(hold);
     };
-    const found = await file.stat().catch(() => undefined);
-    if (found?.ino === fileId && found?.size === hold.size)
-      return { descriptor: file.fd, replica: `${shared!.id}/${fileId}`, release };
+    const stat = () => file.stat().catch(() => undefined);
+    const found = await stat();
+    if (found?.ino === fileId && found?.size === hold.size) {
+      const isUnchanged = async () => (await stat())?.ctimeMs === found.ctimeMs;
+      return { descriptor: file.fd, replica: `${shared!.id}/${fileId}`, release, isUnchanged };
+    }
     release();
     return undefined;
   }

@@ -21,7 +21,7 @@ export interface TierFile {
     pieces: readonly Uint8Array[],
     position: number,
   ): Promise<{ readonly bytesWritten: number }>;
-  stat(): Promise<{ readonly size: number; readonly ino: number }>;
+  stat(): Promise<{ readonly size: number; readonly ino: number; readonly ctimeMs: number }>;
   truncate(length: number): Promise<void>;
   datasync(): Promise<void>;
   close(): Promise<void>;

@@ -29,11 +29,13 @@ describe("a co-located worker's storage", () => {
   const calls: string[] = [];
   /** The `st_ino` that the worker names in its next responses, instead of the true one. */
   let wrongIds: number[];
+  /** If it is set, the time that `storage` measures stands still. */
+  let nowMs: number | undefined;
 
   beforeEach(async () => {
     directory = await mkdtemp(join(tmpdir(), "weir-tier-"));
     nonce = "the worker's own";
-    wrongIds = [];
+    [wrongIds, nowMs] = [[], undefined];
     calls.length = 0;
     await writeFile(join(directory, "nonce"), nonce);
     await writeFile(join(directory, "7.9"), content);
@@ -62,7 +64,7 @@ describe("a co-located worker's storage", () => {
           refresh: async () => undefined,
           connection: ({ id }) => connectionTo(id),
         },
-        clock: systemClock,
+        clock: { ...systemClock, monotonicMs: () => nowMs ?? performance.now() },
         logger: silentLogger,
         enabled: true,
         diskTimeoutMs: 30_000,
@@ -147,6 +149,34 @@ describe("a co-located worker's storage", () => {
     } finally {
       toNext.close();
     }
+  });
+
+  it("asks once for the opens of a read-only file that overlap, unless it has changed", async () => {
+    nowMs = 0;
+    const hold = async (file = wanted) => (await storage.hold(file, [worker]))!;
+    const [first, second] = await Promise.all([hold(), hold()]);
+    first.release();
+    first.release();
+    const third = await hold();
+    second.release();
+    assert.equal(readFileSync(third.descriptor, "utf8"), content);
+    assert.deepEqual(calls, ["lease"]);
+
+    const path = join(directory, "7.9");
+    const { ctimeMs } = await stat(path);
+    await eventually("another ctime", async () => {
+      await writeFile(path, content);
+      return (await stat(path)).ctimeMs !== ctimeMs;
+    });
+    const changed = await hold();
+    assert.deepEqual(calls, ["lease", "lease"]);
+    nowMs = 1000;
+    const later = await hold();
+    nowMs = 2000;
+    const mutable = await Promise.all([1, 2].map(() => hold({ ...wanted, isImmutable: false })));
+    assert.equal(calls.length, 5);
+    for (const each of [third, changed, later, ...mutable]) each.release();
+    await eventually("the leases to come back", async () => calls.length === 10);
   });
 
   it("does not use a file of another size", async () => {

@@ -5,12 +5,20 @@
  *
  * Invariant: the mapping is never accessed, and the file's content and ctime do not change.
  */
+import { setTimeout as sleep } from "node:timers/promises";
+import { cpuLimit } from "./cpu-limit.ts";
 import { mapFlag, memoryMaps, protection } from "./memory-maps.ts";
 
 const collapse = 25;
 const hugePageBytes = 2 * 1024 * 1024;
 /** Bounds how long one call occupies a thread, and how much of the file counts as this process's. */
-const stepBytes = 16 * hugePageBytes;
+const stepBytes = 4 * hugePageBytes;
+/**
+ * The copy takes at most this share of the CPUs. It costs several times as much as a read, and usually
+ * begins while a program is reading the next file. On two cores, it halved that program's speed.
+ */
+const maxCpuShare = 1 / 20;
+const maxPauseMs = 1000;
 /** A step fails if a page is in use. Several in a row mean that the kernel cannot do it. */
 const maxFailures = 3;
 
@@ -39,6 +47,7 @@ export async function useHugePages(
   const address = Math.ceil(area / hugePageBytes) * hugePageBytes;
   const end = file.size - (file.size % hugePageBytes);
   const flags = mapFlag.shared | mapFlag.fixed;
+  const pausePerMs = 1 / (maxCpuShare * cpuLimit()) - 1;
   for (
     let at = 0, failures = 0;
     at < end && failures < maxFailures && isWanted();
@@ -47,7 +56,10 @@ export async function useHugePages(
     const length = Math.min(stepBytes, end - at);
     // A failed call may have left a gap that others now use, so the area can no longer be unmapped.
     if ((await mmap(address, length, protection.read, flags, file.descriptor, at)) === -1) return;
+    const beganMs = performance.now();
     failures = (await madvise(address, length, collapse)) === 0 ? 0 : failures + 1;
+    const pauseMs = Math.min(maxPauseMs, pausePerMs * (performance.now() - beganMs));
+    if (pauseMs > 0) await sleep(pauseMs, undefined, { ref: false });
   }
   await munmap(area, areaBytes);
 }

@@ -1,5 +1,6 @@
 /** Resolves the paths that a user names as a job's inputs. */
 import { posix } from "node:path";
+import pMap from "p-map";
 import { hasCode, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { compileGlob } from "../../lib/glob.ts";
 import { splitGlob } from "../../rpc/protocol/lineage/inputs.ts";
@@ -8,8 +9,30 @@ import type { LineageInput } from "../../rpc/protocol/lineage/jobs.ts";
 import type { Paths } from "../paths.ts";
 import { digestOf } from "../../data-sets/selection.ts";
 import { type InodeId, isDataSetId } from "../../lib/ids.ts";
+import { currentName, generationsName, isGenerationsId } from "../../lib/stable-paths.ts";
 import { quoted } from "../../lib/truncate-text.ts";
 import { isIndexed } from "../by-path/data-sets.ts";
+
+/** Describes all inputs of a job. @throws WeirError `NotFound`, `InvalidArgument` */
+export async function declareInputs(
+  paths: Paths,
+  named: readonly string[],
+  concurrency: number,
+): Promise<LineageInput[]> {
+  const inputs = await pMap(named, (path) => declareInput(paths, path), { concurrency });
+  const directories = new Set(
+    inputs.flatMap(({ path, kind }) => (kind === "directory" ? posix.join(path, "/") : [])),
+  );
+  for (const { path, indexed } of inputs) {
+    // A job sees a data set's root as one generation, which would cover the paths of the others.
+    const root = path.slice(0, path.indexOf(`/${generationsName}/`) + 1);
+    if (indexed === undefined || root === "" || !directories.has(posix.normalize(root))) continue;
+    const operation = `Cannot use the input ${quoted(path)} together with its data set's root`;
+    const instead = quoted(`${root}${generationsName}/${currentName}`);
+    throw new WeirError("InvalidArgument", `${operation}: name ${instead} in place of the root`);
+  }
+  return inputs;
+}
 
 /**
  * Describes a file, directory or glob as a job's input. An existing path is never taken as a glob.
@@ -17,7 +40,7 @@ import { isIndexed } from "../by-path/data-sets.ts";
  * persisted first, so that recovery can read it.
  * @throws WeirError `NotFound`
  */
-export async function declareInput(paths: Paths, path: string): Promise<LineageInput> {
+async function declareInput(paths: Paths, path: string): Promise<LineageInput> {
   let status: FileStatus;
   try {
     status = await paths.stat(path);
@@ -52,12 +75,16 @@ function declareIndexed(
   inode: InodeId,
   kind: LineageInput["kind"],
 ): Promise<LineageInput> {
+  const operation = `Cannot use the input ${quoted(path)}`;
+  if (isGenerationsId(inode)) {
+    const example = `${generationsName}/${currentName}`;
+    throw new WeirError("InvalidArgument", `${operation}: name one generation, as in "${example}"`);
+  }
   return grants.with(masters, inode, async (snapshot) => {
     const { index, first, access } = snapshot;
     const base = isDataSetId(inode) ? await snapshot.entryOf(inode) : undefined;
     const pattern = kind === "glob" ? splitGlob(path).pattern : undefined;
     const { rows, digest } = await digestOf(index, base, pattern);
-    const operation = `Cannot use the input ${quoted(path)}`;
     if (rows === 0 && kind === "glob")
       throw new WeirError("NotFound", `${operation}: no file or directory matches it`);
     const indexed = { first, key: base?.key ?? "", digest };

@@ -16,7 +16,7 @@ import {
 import type { JobStatus, LossImpact, RecoveryInfo } from "../../rpc/protocol/lineage/status.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { Paths } from "../paths.ts";
-import { declareInput, selectorOf } from "./inputs.ts";
+import { declareInputs, selectorOf } from "./inputs.ts";
 import { describeExisting, type FileReader, firstForeignFile } from "./existing-outputs.ts";
 import type { Watch } from "./logs/watch.ts";
 import { parseOutput, locateOutput, requireRecordable } from "./outputs.ts";
@@ -109,9 +109,7 @@ export class Lineages {
     requireRecordable(lineage);
     const { job, name, replaces, reuses, checkout, tagsReplaced } = lineage;
     const history = { recipe: recipeOf(lineage), reuses, checkout, tagsReplaced };
-    const inputs = await pMap(lineage.inputs, (path) => declareInput(this.#paths, path), {
-      concurrency,
-    });
+    const inputs = await declareInputs(this.#paths, lineage.inputs, concurrency);
     const asOwner = this.#asOwnerOf(replaces && (await this.get(replaces)));
     const existing =
       lineage.existing ?? (lineage.madeAt ? [] : await asOwner.existingOutputs(lineage));

@@ -166,6 +166,38 @@ describe("a job's inputs in place [needs: root] [needs: fuse]", function () {
     assert.equal(await readFile(onMount("farmed/directory"), "utf8"), "newer");
   });
 
+  it("reads a generation by its stable path, and is stale only if that path leads to other files", async () => {
+    const directory = await mountLocal("kept", { "d/f": "1", "d/g.csv": "2" }, "--immutable");
+    const [one, current] = ["1", "current"].map((name) => `/kept/.weir-generations/${name}`);
+    const jobs = {
+      top: `--in ${one} --out /stable/top --stdout -- cat {in}/d/f`,
+      file: `--in ${one}/d/f --out /stable/file --stdout -- cat {in}`,
+      glob: `--in ${one}/d/*.csv --out /stable/glob --stdout -- cat {in}`,
+      same: `--in ${current}/*/f --out /stable/same --stdout -- cat {in}`,
+      current: `--in ${current}/d --out /stable/current --stdout -- cat {in}/f`,
+    };
+    for (const job of Object.values(jobs)) await runProgram(job);
+    await writeFile(join(directory, "d/new.csv"), "3");
+    await counted.command("fs", "sync", "/kept");
+    for (const name of Object.keys(jobs)) {
+      const config = ["--config", counted.cluster.configPath];
+      const { stdout, stderr } = await weirIn({}, ["repro", ...config, `/stable/${name}`]);
+      assert.match(stdout, name === "current" ? /1 job ran/ : /0 jobs ran/, stderr);
+      assert.equal(await readFile(onMount("stable", name), "utf8"), name === "glob" ? "2" : "1");
+    }
+    const script = 'for each in "$WEIR_IN_0" "$WEIR_IN_1" "$WEIR_IN_2"; do ls $each | wc -l; done';
+    assert.equal(await run([`${one}/d`, `${current}/d`, "/kept/d"], script), "2\n3\n3\n");
+    assert.equal(await run([one!, current!], "ls {in:0}/d {in:1}/d | grep -c csv"), "3\n");
+    assert.match((await start([one!, "/kept"], "true")).stderr, /current" in place of the root/);
+    await counted.command("fs", "update-mount", "/kept", "--shared");
+    const { status, stderr } = await start([`${one}/d`], "ls {in}", { uid: 15_001 });
+    assert.notEqual(status, 0);
+    assert.match(stderr, /private|closed|denied/i);
+    assert.equal(await run([`${current}/d`], "cat {in}/f", { uid: 15_001 }), "1");
+    for (const all of ["/kept/.weir-generations", "/kept/.weir-generations/*/d"])
+      assert.match((await start([all], "ls {in}")).stderr, /name one generation/);
+  });
+
   it("keeps a large file beside its index and its output, and archives it as it would a copy", async () => {
     const kinds = "stat -f -c %T {in} | cut -c-4 | grep -c fuse; cat {in:0}.bai; echo > {in:0}.tmp";
     const pair = ["/g/deep/x.bam", "/g/deep/x.bam.bai"];

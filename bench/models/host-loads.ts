@@ -3,15 +3,15 @@
  * prints a `HostLoad` for each command. Each host has a worker, a FUSE mount and a slow link.
  */
 import { execFile } from "node:child_process";
-import { mkdir, readFile } from "node:fs/promises";
+import { readFile } from "node:fs/promises";
 import { availableParallelism } from "node:os";
 import { dirname, join } from "node:path";
 import { promisify } from "node:util";
 import { bridgeAddress, Network } from "../../jepsen-like/cluster/network.ts";
 import { WeirClient } from "../../src/client/client.ts";
 import { silentLogger as logger } from "../../src/lib/logger.ts";
-import { type Host, LocalCluster } from "../../test/support/local-cluster.ts";
 import { settledCounts } from "../../test/support/read-costs/pass.ts";
+import { startMountedHosts } from "../../test/support/scale-out/mounted-hosts.ts";
 import { keyOf, SyntheticBucket } from "../../test/support/servers/synthetic-bucket.ts";
 import { bytesPerSecond, latencyMs } from "../node/slow-store.ts";
 import { busyMs } from "../process-figures.ts";
@@ -39,7 +39,6 @@ export interface HostLoad {
   readonly cpuSeconds: Readonly<Record<string, number>>;
 }
 
-const startTimeoutMs = 180_000;
 /** /run is a tmpfs that ends with the namespaces, as do all processes. */
 const directory = "/run/weir-hosts";
 
@@ -53,18 +52,9 @@ const names = Array.from({ length: request.hosts }, (_, i) => `worker-${i + 1}`)
 
 const network = await Network.create(["master-1", ...names]);
 const bucket = await SyntheticBucket.start({ host: bridgeAddress, latencyMs, bytesPerSecond });
-const cluster = await LocalCluster.start({
-  directory,
-  masters: 1,
-  workers: names.length,
-  hostOf,
-  quotaBytes: { MEM: 2 * modelBytes, SSD: 2 * modelBytes },
-  startTimeoutMs,
-});
-await mkdir(cluster.config.fuse.mountPoint);
-const mounts = names.map((name) => cluster.process(`${name}-mount`, "fuse", []));
-for (const mount of mounts) mount.start();
-await Promise.all(mounts.map((mount) => mount.ready(startTimeoutMs)));
+const quotaBytes = { MEM: 2 * modelBytes, SSD: 2 * modelBytes };
+const options = { directory, quotaBytes };
+const { cluster, mounts, entries } = await startMountedHosts(network, names, options);
 const kinds = new Map([
   ...cluster.workers.map(({ pid }) => [pid!, "workers"] as const),
   ...mounts.map(({ pid }) => [pid!, "mounts"] as const),
@@ -73,17 +63,6 @@ const admin = await WeirClient.connect({ config: cluster.config, logger, name: "
 for (const name of names) await network.limit(name, request.linkBytesPerSecond);
 for (const command of commands) process.stdout.write(`${JSON.stringify(await load(command))}\n`);
 process.exit(0);
-
-/** Each host has its own name. A mount must not see the others' tiers, or it would read them directly. */
-function hostOf(name: string): Host {
-  const own = name.replace(/-mount$/, "");
-  const host = network.host(own);
-  const hidden = own === name ? [] : names.filter((each) => each !== own);
-  const hiding = hidden.map((each) => `mount -t tmpfs hidden ${join(directory, each)}`);
-  const script = [`hostname ${own}`, ...hiding, 'exec "$@"'].join("\n");
-  const unshare = ["unshare", "--uts", ...(own === name ? [] : ["--mount"])];
-  return { ...host, command: [...host.command, ...unshare, "sh", "-ec", script, "sh"] };
-}
 
 async function load(command: readonly string[]): Promise<HostLoad> {
   const name = bucket.add(model);
@@ -94,8 +73,8 @@ async function load(command: readonly string[]): Promise<HostLoad> {
   const path = join(cluster.config.fuse.mountPoint, name, dirname(keyOf(model, 0)));
   const onAll = (words: readonly string[]) =>
     Promise.all(
-      mounts.map(async ({ pid }) => {
-        const args = [`--mount=/proc/${pid!}/ns/mnt`, ...words, path];
+      entries.map(async (entry) => {
+        const args = [...entry, ...words, path];
         return (await promisify(execFile)("nsenter", args)).stdout;
       }),
     );

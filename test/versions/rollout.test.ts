@@ -4,7 +4,6 @@ import { execFile, spawn } from "node:child_process";
 import * as fs from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { createInterface } from "node:readline";
 import { text } from "node:stream/consumers";
 import { promisify } from "node:util";
 import { WeirClient } from "../../src/client/client.ts";
@@ -14,6 +13,7 @@ import { unmount } from "../../src/lib/os/unmount.ts";
 import { weir } from "../integration/support/weir-command.ts";
 import { eventually } from "../support/eventually.ts";
 import { LocalCluster } from "../support/local-cluster.ts";
+import { modelOf, ModelReaders, tokenizer } from "../support/model-readers.ts";
 import { startMinio } from "../support/servers/minio.ts";
 import type { OwnS3Server } from "../support/servers/s3-server.ts";
 import { S3Tap } from "../support/servers/s3-tap.ts";
@@ -23,23 +23,6 @@ const run = promisify(execFile);
 const user = { uid: 1234, gid: 1234, cwd: "/" };
 const asUser = async (...args: [string, ...string[]]) =>
   (await run(args[0], args.slice(1), user)).stdout;
-
-/** Loads a model again and again, as the guide says, and prints the labels of each load's files. */
-const server = `
-import glob, json, os, sys, time
-while True:
-    top, labels = os.path.realpath(sys.argv[1] + "/.weir-generations/current"), set()
-    with open(f"{top}/index.json") as index:
-        shards = json.load(index)
-    assert sorted(glob.glob("weights/*", root_dir=top)) == shards
-    for name in ["config", *shards]:
-        with open(f"{top}/{name}") as file:
-            labels.add(file.read().split()[0])
-        time.sleep(0.02)
-    with open(f"{top}/tokenizer") as file:
-        assert file.read() == "the same"
-    print(*sorted(labels), flush=True)
-`;
 
 describe("The generations of a data set [needs: fuse] [needs: root]", function () {
   this.timeout(120_000);
@@ -105,48 +88,23 @@ describe("The generations of a data set [needs: fuse] [needs: root]", function (
   });
   after(() => cleanups.disposeAsync());
 
-  it("give each load on two hosts one model, while it is rolled out and back", async () => {
-    const modelOf = (label: string, count: number) => {
-      const shards = Array.from({ length: count }, (_, i) => `weights/${i}`);
-      const weights = shards.map((name) => [name, label.padEnd(300_000)] as const);
-      const index = JSON.stringify(shards);
-      return { config: label, "index.json": index, ...Object.fromEntries(weights) };
-    };
-    const bucket = await dataSet("/model", { ...modelOf("old", 4), tokenizer: "the same" });
-    using stack = new DisposableStack();
-    const hosts = ["a", "b"].map((name) => {
-      const args = ["-c", server, join(home, name, "model")];
-      const child = spawn("/usr/bin/python3", args, {
-        ...user,
-        stdio: ["ignore", "pipe", "inherit"],
-      });
-      stack.defer(() => void child.kill());
-      const loads: string[] = [];
-      createInterface(child.stdout).on("line", (line) => loads.push(line));
-      return { child, loads };
-    });
-    const untilServed = async (label: string) => {
-      const has = () =>
-        hosts.every(({ child, loads }) => child.exitCode !== null || loads.at(-1) === label);
-      await eventually(`the ${label} model on both hosts`, has, 60_000);
-      for (const { child } of hosts) assert.equal(child.exitCode, null);
-    };
+  it("give each load on two mounts one model, while it is rolled out and back", async () => {
+    const bucket = await dataSet("/model", { ...modelOf("old", 4), ...tokenizer });
+    const places = ["a", "b"].map((name) => ({ path: join(home, name, "model") }));
+    using readers = new ModelReaders(places, user);
     const getsOf = (key: RegExp) =>
       tap.requests.filter(({ method, path }) => method === "GET" && key.test(path)).length;
-    await untilServed("old");
+    await readers.untilServed("old");
     const unchangedGets = getsOf(/tokenizer$/);
     await Promise.all([bucket.put(modelOf("new", 3)), bucket.remove("weights/3")]);
     const report = await command("fs", "sync", "/model");
     assert.match(report, /^Generation 2 of \/model is current\nGeneration 1 was used lately by:$/m);
     assert.match(report, /^ {2}host-b: mount of \/ at .*\/b, uid 1234$/m);
-    await untilServed("new");
+    await readers.untilServed("new");
     const gets = getsOf(/config$|weights/);
     assert.match(await command("data-set", "rollback", "/model"), /^Generation 1 .* is current/);
-    await untilServed("old");
-    for (const { loads } of hosts) {
-      const changes = loads.filter((label, i) => label !== loads[i - 1]);
-      assert.deepEqual(changes, ["old", "new", "old"]);
-    }
+    await readers.untilServed("old");
+    readers.assertServed(["old", "new", "old"]);
     assert.ok(unchangedGets > 0);
     assert.deepEqual([getsOf(/tokenizer$/), getsOf(/config$|weights/)], [unchangedGets, gets]);
     assert.equal((await admin.dataSets.sync("/model")).generation.number, 3);

@@ -155,6 +155,25 @@ describe("Symbolic links in loads, pins and sizes", function () {
     assert.deepEqual(skippedOf(await json("fs", "load", "/uses/no")), ["m"]);
   });
 
+  it("a link tells a user who may only enter a data set nothing about its generations", async () => {
+    await mount("entered", { weights: 300 }, "--shared");
+    await json("fs", "chmod", "711", "/entered");
+    await json("fs", "persist", "--wait", "/entered");
+    await json("fs", "update-mount", "/entered", "--immutable", "--shared");
+    await client.dataSets.wait("/entered");
+    assert.equal((await client.stat("/entered")).mode & 0o777, 0o711);
+    await json("data-set", "name", "/entered", "secret");
+    const stable = "/entered/.weir-generations";
+    await mount("guesses", { right: `${stable}/secret`, wrong: `${stable}/other` }, "--shared");
+    const { token } = (await configOfUser(cluster, { uid: 1234 })).security;
+    const args = ["fs", "load", "/guesses", "--json", "--config", cluster.configPath];
+    const { stdout, stderr } = await weirIn({ environment: { WEIR_TOKEN: token! } }, args);
+    assert.notEqual(stdout, "", stderr);
+    const { processedBytes, skippedLinks } = JSON.parse(stdout) as DataJob;
+    const [one, other] = skippedLinks!.samples.map(({ reason }) => reason);
+    assert.deepEqual([processedBytes, skippedLinks!.count, other], [0, 2, one]);
+  });
+
   it("links give a user no rights", async () => {
     const links = {
       "t/a": "../closed/f",

@@ -1,5 +1,5 @@
 /**
- * A stand-in for the Hugging Face Hub and its CDN, on two ports of loopback. It has what a test cannot cause
+ * A stand-in for the Hugging Face Hub and its CDN, on two ports. It has what a test cannot cause
  * on the real one: tokens, gating, renames, expiring signatures, rate limits and branches that move.
  */
 import { createHash, hash } from "node:crypto";
@@ -52,10 +52,9 @@ export class ModelHub {
   readonly #hub = createServer((from, to) => this.#receive(from, to, false));
   readonly #cdn = createServer((from, to) => this.#receive(from, to, true));
 
-  static async start(): Promise<ModelHub> {
+  static async start(host = "127.0.0.1"): Promise<ModelHub> {
     const hub = new ModelHub();
-    for (const server of [hub.#hub, hub.#cdn])
-      await once(server.listen(0, "127.0.0.1"), "listening");
+    for (const server of [hub.#hub, hub.#cdn]) await once(server.listen(0, host), "listening");
     return hub;
   }
 
@@ -194,7 +193,8 @@ export class ModelHub {
 }
 
 function urlOf(server: Server): string {
-  return `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+  const { address, port } = server.address() as AddressInfo;
+  return `http://${address}:${port}`;
 }
 
 function sendRange(from: IncomingMessage, to: ServerResponse, content: Buffer): ServerResponse {

@@ -49,6 +49,7 @@ function answering(
         carryOvers: { since: () => [] },
         obsolete: new ObsoleteObjects(0),
         pinChanges: { since: () => undefined },
+        shares: { tableFor: () => undefined },
         replicas: { copier: { isBeingCopied: () => false } },
         dispatcher: { cancelledOf: () => [] },
       }),

@@ -131,7 +131,7 @@ const traffic = {
     "mount_id",
     "kind",
   ),
-  weir_cluster_mount_written_bytes_total: counter("Bytes that clients wrote.", "mount_id"),
+  weir_cluster_mount_written_bytes_total: counter("Bytes that clients and jobs wrote.", "mount_id"),
   weir_cluster_mount_miss_bytes_total: counter(
     "Bytes fetched from the UFS for readers.",
     "mount_id",
@@ -144,7 +144,7 @@ const traffic = {
     "Bytes read in each share of the cache, with whole files for passthrough. The id 0 stands for all other data.",
     "share_id",
   ),
-  weir_cluster_share_written_bytes_total: counter("Bytes that clients wrote.", "share_id"),
+  weir_cluster_share_written_bytes_total: counter("Bytes that clients and jobs wrote.", "share_id"),
   weir_cluster_share_miss_bytes_total: counter("Bytes fetched from a UFS for readers.", "share_id"),
   weir_cluster_share_fetch_requests_total: counter("Read requests sent to a UFS.", "share_id"),
   weir_cluster_metadata_operations_total: counter(

@@ -368,14 +368,15 @@ export async function startWorker(
     // Pods lack namespaces by design, so `weir doctor` has nothing to suggest there.
     ...("KUBERNETES_SERVICE_HOST" in process.env ? {} : { mountPointProblem }),
   });
+  const { jobTraffic } = executor;
   const totals = () => ({
-    readBytes: executor.jobInputBytes,
+    readBytes: jobTraffic.readBytes,
     missBytes: loader.missBytes,
     ufsReadBytes: loader.storeBytes,
     ufsWriteBytes: mounts.writtenBytes,
   });
-  const byMount = [loader.byMount, executor.byMount, mounts.byMount];
-  const traffic = TrafficReporter.to(masters, byMount, totals, [loader.byFile]);
+  const byMount = [loader.byMount, jobTraffic.byMount, mounts.byMount];
+  const traffic = TrafficReporter.to(masters, byMount, totals, [loader.byFile, jobTraffic.byFile]);
 
   const pins = new Pins({
     blockStore,

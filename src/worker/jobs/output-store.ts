@@ -23,6 +23,8 @@ export interface OutputStorage {
   readonly blockStore: BlockStore;
   readonly writers: BlockFileWriters;
   readonly stageOutput: StageOutput;
+  /** Counts a file, for the cluster statistics. */
+  readonly onStored?: (inode: InodeId, bytes: number) => void;
 }
 
 /** A size in bytes and a hex BLAKE3 hash. */
@@ -66,6 +68,7 @@ export class OutputStore {
       // An earlier run of the same attempt may have left a block file.
       await this.#drop(inode);
       const stored = (await this.#cache(id, output)) ?? (await this.#upload(id, output));
+      this.#storage.onStored?.(inode, size);
       const extents = extentsOf(size, this.#epoch, this.#storage.blockStore.blockSizeBytes);
       return { inode, size, extents, ...stored };
     } finally {

@@ -22,7 +22,7 @@ import { dropBlockFiles, findCached } from "./cache-tasks.ts";
 import { cacheJoined, ObjectLoads, refreshBlockFiles } from "./load-task.ts";
 import { compact, type CompactOptions } from "./rewrite-task.ts";
 import type { QueuePoller } from "./queue-poller.ts";
-import { MountCounters } from "../../rpc/mount-counters.ts";
+import { JobTraffic } from "./job-traffic.ts";
 import { copyBlockFile, type CopyOptions } from "./replicate-task.ts";
 import { type JobOptions, runJob } from "../jobs/attempt.ts";
 import { hashFiles } from "../jobs/hash-files.ts";
@@ -39,7 +39,6 @@ import type { EarlyReads } from "../ufs-load/early-reads.ts";
 import type { UfsMounts } from "../mounts/ufs-mounts.ts";
 import type { FileSources } from "../writeback/actions.ts";
 import { WritebackExecutor } from "../writeback/executor.ts";
-import type { FileLayout } from "../../rpc/protocol/types/layouts.ts";
 import type { Attempt } from "../mounts/attempt.ts";
 import { parseUfsUri } from "../../lib/ufs-uri.ts";
 import { joinPath } from "../../ufs/paths.ts";
@@ -70,11 +69,8 @@ export interface TaskOptions extends JobOptions, CompactOptions, CopyOptions {
 }
 
 export class TaskExecutor {
-  /** Bytes that jobs have read since the start. */
-  jobInputBytes = 0;
   jobsRun = 0;
-  /** The reads of persisted files by jobs that are not reported yet. */
-  readonly byMount = new MountCounters();
+  readonly jobTraffic = new JobTraffic();
   readonly preemption = new Preemption();
   readonly #options: TaskOptions;
   readonly #loads: ObjectLoads;
@@ -277,30 +273,13 @@ export class TaskExecutor {
     };
   }
 
-  /** Counts a job's read of an input. */
-  async *#counted({ ufs, status }: FileLayout, content: AsyncIterable<Uint8Array>) {
-    const mountId =
-      status.persistence === "persisted" && status.size > 0 ? ufs?.mountId : undefined;
-    if (mountId !== undefined) this.byMount.of(mountId).readRequests++;
-    for await (const chunk of content) {
-      this.jobInputBytes += chunk.length;
-      if (mountId !== undefined) this.byMount.of(mountId).readBytes += chunk.length;
-      yield chunk;
-    }
-  }
-
   async #runJob(task: RunJobTask, signal: AbortSignal): Promise<TaskResult> {
     const { jobs, logs } = this.#options;
     if (!jobs) throw new WeirError("NotSupported", "Jobs are disabled here (worker.jobs)");
     return await this.#jobSlots.run(async () => {
       signal.throwIfAborted();
       this.jobsRun += 1;
-      const { readFile, readRange } = this.#options;
-      const options: JobOptions = {
-        ...this.#options,
-        readFile: (...call) => this.#counted(call[0], readFile(...call)),
-        readRange: (...call) => this.#counted(call[0], readRange(...call)),
-      };
+      const options = { ...this.#options, ...this.jobTraffic.of(task.owner.uid, this.#options) };
       const run = (log?: OutputSink) => runJob(task, { ...options, log }, signal);
       return await (task.logPath === undefined ? run() : logs.record(task.logPath, run));
     });

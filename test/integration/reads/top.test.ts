@@ -171,4 +171,17 @@ describe("weir top [needs: fuse] [needs: root]", function () {
     assert.ok(valueOf('share_miss_bytes_total{share_id="0"}') > 80_000_000);
     assert.doesNotMatch(text, /set-1|secret/);
   });
+
+  it("counts the inputs and outputs of a job for its owner, in a data set too", async () => {
+    const set = { files: 3, perDirectory: 3, fileBytes: 10_000 };
+    await admin.mkdir("/results");
+    for (const flag of ["--read-only", "--immutable"]) {
+      const name = await world.attach(set, flag);
+      const [input, output] = [`/${name}`, `/results/${name}`];
+      const files = ["--in", input, "--out", output, "--stdout"];
+      await world.command("run", ...files, "--shell", "cat {in}/*/* | tail -c 25000");
+      await shows(input, { 0: { readBytes: 30_000 } });
+      await shows(output, { 0: { writtenBytes: 25_000 } });
+    }
+  });
 });

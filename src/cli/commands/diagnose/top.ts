@@ -34,7 +34,7 @@ const columns = {
 
 const legend = `
 Columns:
-  READ, WRITTEN   Bytes of clients, without the kernel's page cache. Passthrough counts whole files.
+  READ, WRITTEN   Bytes of clients and jobs, without the page cache. Passthrough counts whole files.
   MISSED          Bytes that were fetched from the UFS for readers
   GETS            Read requests to the UFS, also for loads
   OCCUPIED        Bytes in the workers' tiers now, with all replicas. The user is the file's owner.

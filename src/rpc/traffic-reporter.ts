@@ -9,7 +9,7 @@ import { type ActivityCounters, thinned } from "./activity-counters.ts";
 import type { MasterConnection } from "./leader-discovery/master-connection.ts";
 import { masterApi } from "./protocol/master-api.ts";
 import { MountCounters } from "./mount-counters.ts";
-import { maxReportedSamples } from "./protocol/types/activity.ts";
+import { type ActivitySample, maxReportedSamples } from "./protocol/types/activity.ts";
 import {
   requestKinds,
   type Traffic,
@@ -55,7 +55,7 @@ export class TrafficReporter {
       const samples = byFile.flatMap((counters) => counters.take());
       const isIdle = trafficKeys.every((key) => report.traffic[key] === 0);
       if (mounts.length + samples.length === 0 && isIdle) return last;
-      const activity = samples.length === 0 ? undefined : thinned(samples, maxReportedSamples);
+      const activity = samples.length === 0 ? undefined : fitted(samples);
       const limits = { deadlineMs: reportDeadlineMs, idempotent: false, failsFast: true };
       const send = (each: TrafficReport) => masters.call(masterApi.reportTraffic, each, limits);
       const whole = { ...report, mounts, activity };
@@ -92,6 +92,13 @@ export class TrafficReporter {
     [this.#reported, this.#reportedAtMs] = [totals, nowMs];
     await this.#send({ traffic, spanMs }).catch(() => undefined);
   }
+}
+
+/** Thins each measure by itself. Beside bytes, one request would be dropped, or stand for millions. */
+function fitted(samples: ActivitySample[]): ActivitySample[] {
+  if (samples.length <= maxReportedSamples) return samples;
+  const groups = [...Map.groupBy(samples, ({ measure }) => measure).values()];
+  return groups.flatMap((group) => thinned(group, Math.floor(maxReportedSamples / groups.length)));
 }
 
 /** Omits what a master refuses until it is upgraded. */

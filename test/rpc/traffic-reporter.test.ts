@@ -6,6 +6,7 @@ import { ActivityCounters } from "../../src/rpc/activity-counters.ts";
 import type { MasterConnection } from "../../src/rpc/leader-discovery/master-connection.ts";
 import { MountCounters } from "../../src/rpc/mount-counters.ts";
 import { type TrafficReport, trafficReport } from "../../src/rpc/protocol/traffic.ts";
+import { maxReportedSamples } from "../../src/rpc/protocol/types/activity.ts";
 import { TrafficReporter } from "../../src/rpc/traffic-reporter.ts";
 
 describe("TrafficReporter", () => {
@@ -30,6 +31,25 @@ describe("TrafficReporter", () => {
       assert.deepEqual(sent, expected);
     });
   }
+
+  it("keeps the total of each measure when there are too many samples", async () => {
+    const byFile = new ActivityCounters();
+    for (let uid = 0; uid < 600; uid++) {
+      byFile.add("missBytes", uid, { inode: rootInodeId }, 1_000_000);
+      byFile.add("fetchRequests", uid, { inode: rootInodeId }, 1);
+    }
+    const totals = { missBytes: 0, fetchRequests: 0, readBytes: 0, writtenBytes: 0 };
+    let count = 0;
+    const call = (_method: unknown, { activity = [] }: TrafficReport) => {
+      count = activity.length;
+      for (const { measure, amount } of activity) totals[measure] += amount;
+      return Promise.resolve({});
+    };
+    const masters = { call } as unknown as MasterConnection;
+    await TrafficReporter.to(masters, [], () => ({}), [byFile]).close();
+    assert.deepEqual([totals.missBytes, totals.fetchRequests].map(Math.round), [600_000_000, 600]);
+    assert.ok(count <= maxReportedSamples);
+  });
 
   it("repeats a report without the additions that a master of format 17 refuses", async () => {
     const formats: number[] = [];

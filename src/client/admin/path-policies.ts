@@ -90,7 +90,7 @@ export class PathPolicies extends PathOperations {
     return { ...found, effective: { ...effective, sources: [...effective.sources, ...share] } };
   }
 
-  /** Returns the shares of the cache whose directories the caller may reach, sorted by path. */
+  /** Returns the shares of the cache whose paths the caller may know, sorted by path. */
   async shares(): Promise<ShareInfo[]> {
     const { shares } = await this.paths.read(masterApi.cacheShares, {});
     // Deleted directories come last, because paths start with a slash.

@@ -8,7 +8,7 @@ import { isOwner, permission } from "../../rpc/inode-rules/access.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
 import { immutableHint, isMarkedImmutable } from "../state/context/immutable.ts";
 import type { Inode } from "../state/core/model.ts";
-import { inodeOf, linksOf, may, mayReach, mountOf } from "../state/core/queries.ts";
+import { inodeOf, linksOf, may, mayReach, mountOf, primaryLinkOf } from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
 import { describeCaller } from "../state/access/permissions.ts";
 
@@ -92,7 +92,7 @@ export function requireReachable(
 }
 
 /** Returns whether `requireReachable` passes. */
-export function mayReachInode(
+function mayReachInode(
   reader: PointReader,
   caller: Actor,
   inode: InodeId,
@@ -101,6 +101,32 @@ export function mayReachInode(
   if (caller === "superuser" || inode === rootInodeId) return true;
   const links = linksOf(reader, inode).slice(0, by === "first" ? 1 : undefined);
   return links.length === 0 || links.some((link) => mayReach(reader, link, caller));
+}
+
+/** Returns whether the caller may see the names in a directory, without loading its rights. */
+export function mayList(reader: PointReader, caller: Actor, directory: Inode): boolean {
+  // Until its rights are loaded, a private directory of a bucket looks like any other.
+  if (caller !== "superuser" && directory.attributesPending === true) return false;
+  return may(reader, caller, directory, permission.read | permission.execute);
+}
+
+/**
+ * Returns whether a directory's path tells the caller nothing new. Search permission is not enough for
+ * that: the names in a `/home` of mode 0711 are private. Users do know the path of their own directory,
+ * and of one that their group may write, so only the names below such a directory must be listable.
+ */
+export function mayLearnPath(reader: PointReader, caller: Actor, id: InodeId): boolean {
+  if (caller === "superuser") return true;
+  if (!mayReachInode(reader, caller, id, "first")) return false;
+  for (let at = inodeOf(reader, id); at !== undefined;) {
+    const isTeams =
+      [caller.gid, ...caller.groups].includes(at.gid) && may(reader, caller, at, permission.write);
+    if (at.id === rootInodeId || isOwner(caller, at) || isTeams) return true;
+    const parent = primaryLinkOf(reader, at.id)?.parent;
+    at = parent === undefined ? undefined : inodeOf(reader, parent);
+    if (at !== undefined && !mayList(reader, caller, at)) return false;
+  }
+  return false;
 }
 
 /** Throws `NotPermitted` unless the caller is the superuser. */

@@ -24,7 +24,7 @@ import {
   readBarrier,
   withReadBarrier,
 } from "./context.ts";
-import { mayReachInode, requireReachable, requireSuperuser } from "../auth/read-permissions.ts";
+import { mayLearnPath, requireReachable, requireSuperuser } from "../auth/read-permissions.ts";
 import { serveAllowedActions } from "./namespace/allowed-actions.ts";
 import { CachePlan } from "../replication/cache-plan.ts";
 import { fileReplicas, pinOf } from "../replication/target-replicas.ts";
@@ -132,7 +132,7 @@ export function servePaths(server: MasterServer, parts: MasterParts): void {
     const all = (await parts.leader(signal)).shares.list();
     const isShown = ({ id, path }: (typeof all)[number]) =>
       caller === "superuser" ||
-      (path !== undefined && mayReachInode(metastore, caller, id as InodeId, "first"));
+      (path !== undefined && mayLearnPath(metastore, caller, id as InodeId));
     return { shares: all.filter(isShown) };
   });
 

@@ -8,12 +8,12 @@
 import type { Infer } from "../../lib/codec/schema.ts";
 import { addCount } from "../../lib/collections/counts.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
-import { permission } from "../../rpc/inode-rules/access.ts";
 import type { masterApi } from "../../rpc/protocol/master-api.ts";
 import { type TopCounts, topKeys } from "../../rpc/protocol/master/monitoring.ts";
+import { mayList } from "../auth/read-permissions.ts";
 import type { StateReader } from "../metastore/types.ts";
 import { inodeKey } from "../state/core/keys.ts";
-import { inodeOf, isDeleted, may, primaryLinkOf } from "../state/core/queries.ts";
+import { inodeOf, isDeleted, primaryLinkOf } from "../state/core/queries.ts";
 import { type Occupied, sampledInodeOf } from "./occupancy.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
 
@@ -77,12 +77,6 @@ export async function topOf(
 function placer(reader: StateReader, { directory: top, depth, caller }: Request) {
   const prefixes = new Map<InodeId, Prefix | null | undefined>();
   prefixes.set(top, { path: "", namesLeft: depth });
-  const isListable = (id: InodeId) => {
-    const directory = inodeOf(reader, id)!;
-    // Until its rights are loaded, a private directory of a bucket looks like any other.
-    if (caller !== "superuser" && directory.attributesPending === true) return false;
-    return may(reader, caller, directory, permission.read | permission.execute);
-  };
   const prefixOf = (id: InodeId) => {
     const trail: { id: InodeId; name: string; parent: InodeId }[] = [];
     let at = id;
@@ -95,7 +89,7 @@ function placer(reader: StateReader, { directory: top, depth, caller }: Request)
     let prefix = prefixes.get(at);
     for (const { id: each, name, parent } of trail.reverse()) {
       if (prefix && prefix.namesLeft > 0) {
-        prefix = isListable(parent)
+        prefix = mayList(reader, caller, inodeOf(reader, parent)!)
           ? { path: `${prefix.path}/${name}`, namesLeft: prefix.namesLeft - 1 }
           : { ...prefix, namesLeft: 0 };
       }

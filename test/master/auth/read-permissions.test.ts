@@ -9,6 +9,9 @@ import { serveCluster } from "../../../src/master/handlers/cluster.ts";
 import { serveLineage } from "../../../src/master/handlers/lineage/lineage.ts";
 import { serveNamespace } from "../../../src/master/handlers/namespace/lookups.ts";
 import { servePaths } from "../../../src/master/handlers/paths.ts";
+import { sharesIn } from "../../../src/master/state/core/path-policies.ts";
+import { pathOf } from "../../../src/master/state/core/queries.ts";
+import { noPolicy } from "../../../src/rpc/protocol/path-policy.ts";
 import { permission } from "../../../src/rpc/inode-rules/access.ts";
 import { insecurePrincipal } from "../../../src/security/principal.ts";
 import { accessAclName, type Acl, encodeAcl } from "../../../src/rpc/inode-rules/acl.ts";
@@ -50,6 +53,9 @@ class Served {
       leader: () =>
         Promise.resolve({
           layouts,
+          shares: {
+            list: () => sharesIn(state).map((id) => ({ id, path: pathOf(state, id) })),
+          },
           ufsFreeSpace: { bytesOf: () => Promise.resolve(0) },
           recovery: {
             survey: { targetsOf: () => Promise.resolve([]) },
@@ -126,6 +132,27 @@ describe("a user's read", () => {
     await served.denied(masterApi.lookup, { ...found, name: "missing" }, "NotFound");
     await served.call(masterApi.lookup, { parent: closed, name: "f", ...stale });
     await served.call(masterApi.lookup, { parent: closed, name: "f", ...stale, caller: ann });
+  });
+
+  it("of the shares of the cache reveals no name in a directory that it may not list", async () => {
+    const policy = { ...noPolicy, cacheShare: { minBytes: 1, maxBytes: undefined } };
+    machine.mkdir("/home", { mode: 0o711, uid: 0, gid: 0 });
+    for (const [path, mode, uid, gid] of [
+      ["/open", 0o700, 0, 0],
+      ["/home/ann", 0o755, 1, 10],
+      ["/home/ann/data", 0o755, 0, 0],
+      ["/home/team", 0o770, 0, 50],
+      ["/home/drop", 0o777, 0, 0],
+    ] as const) {
+      const { inode } = machine.mkdir(path, { mode, uid, gid });
+      machine.done({ kind: "setPathPolicy", inode, policy });
+    }
+    const shownTo = async (caller?: Caller) =>
+      (await served.call(masterApi.cacheShares, { caller })).shares.map(({ path }) => path);
+    assert.deepEqual(await shownTo(ann), ["/open", "/home/ann", "/home/ann/data", "/home/team"]);
+    assert.deepEqual(await shownTo(bob), ["/open", "/home/team"]);
+    assert.deepEqual(await shownTo(eve), ["/open"]);
+    assert.equal((await shownTo()).length, 5);
   });
 
   it("of a job by its output refuses a path that would stall the master", async () => {

@@ -190,7 +190,7 @@ export const pathMethods = {
       shares: fieldSince(18, list(unsigned())),
     }),
   ),
-  /** Lists the shares of the cache whose directories the caller may reach. Only the leader answers. */
+  /** Lists the shares of the cache whose paths the caller may know. Only the leader answers. */
   cacheShares: method(
     "cacheShares",
     struct({ caller: optionalCaller }),

@@ -225,7 +225,10 @@ export class CacheShares {
   }
 
   #pinsOf(tiers: readonly Tier[], shares: readonly ShareId[]) {
-    return this.#options.index.coldestOf(shares, tiers, "held").filter(isEvictable);
+    const { index } = this.#options;
+    // The heap also has all dirty files, which a full worker must not scan for each write.
+    const having = shares.filter((id) => index.useOf(id).pinnedBytes > 0);
+    return index.coldestOf(having, tiers, "held").filter(isEvictable);
   }
 
   *#secondCopies(tiers: readonly Tier[], shares = this.#options.index.shares): Victims {

@@ -3,7 +3,8 @@ import type { Command } from "commander";
 import { codeOf } from "./check-markdown.ts";
 
 /** `weir` at the start of a shell command, and its arguments up to a comment or an operator. */
-const inShell = /(?:^|[|;&(]) *(?:\$ |sudo |npx |\w+=\S+ )*weir((?: +(?!\d>)[^\s#|;&<>()]+)+)/gm;
+const inShell =
+  /(?:^|[|;&(]) *(?:\$ |sudo |exec |npx |\w+=\S+ )*weir((?: +(?!\d>)[^\s#|;&<>()]+)+)/gm;
 /** `weir` in a message or a comment, and the words up to the next punctuation. */
 const inProse = /(?<![\w./@-])weir((?: (?:\/?[\w-]+(?:\/[\w-]+)*|\$\{[^}]*\}))+)/g;
 /** A call such as `weir(["fs", "ls", path])`, up to the first argument that is an expression. */
@@ -30,7 +31,8 @@ export function* unknownCommands(program: Command, path: string, text: string): 
   }
 }
 
-function shellCommands(code: string): string[][] {
+/** Returns the arguments of each `weir` command in a script. Quoted text becomes "TEXT". */
+export function shellCommands(code: string): string[][] {
   const plain = code
     .replace(/ *\\\n */g, " ")
     .replace(/"(\$\(weir [^"\n]*\))"/g, "$1")

@@ -120,6 +120,13 @@ export const suites: readonly Suite[] = [
     schedule: "rotating",
   },
   {
+    name: "manual",
+    summary: "the commands of the README and the guides, with MinIO and moto as the cloud",
+    schedule: "rotating",
+    estimatedSeconds: 120,
+    setUpSeconds: 90,
+  },
+  {
     name: "api",
     summary: "the REST and S3 APIs on real clusters, and under schemathesis",
     schedule: "rotating",

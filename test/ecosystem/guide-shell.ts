@@ -3,7 +3,6 @@ import { execFile, execFileSync } from "node:child_process";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { promisify } from "node:util";
-import type { LocalCluster } from "../support/local-cluster.ts";
 import { followSection } from "../support/page-commands.ts";
 
 const repository = join(import.meta.dirname, "../..");
@@ -25,7 +24,12 @@ export class GuideShell {
   readonly #page: string;
   readonly #environment: NodeJS.ProcessEnv;
 
-  constructor(page: string, cluster: LocalCluster, environment: NodeJS.ProcessEnv) {
+  /** Without a `configPath`, commands find their cluster as a user's do. */
+  constructor(
+    page: string,
+    cluster: { readonly directory: string; readonly configPath?: string },
+    environment: NodeJS.ProcessEnv,
+  ) {
     this.directory = join(cluster.directory, "guide");
     this.#page = `guides/${page}`;
     const bin = join(this.directory, "bin");

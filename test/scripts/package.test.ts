@@ -12,6 +12,7 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { commandBlock } from "../support/page-commands.ts";
 
 const root = join(import.meta.dirname, "../..");
 const program = `
@@ -32,9 +33,17 @@ describe("the npm package [needs: fuse]", function () {
   });
   afterEach(() => rmSync(directory, { recursive: true, force: true }));
 
+  /** Runs a block of the page on installing, with `directory` as npm's global prefix. */
+  function follow(cwd: string, name: string): void {
+    const script = commandBlock("install.md", name).replace(
+      /git\+https:\S+/,
+      `git+file://${sources}`,
+    );
+    run(cwd, "env", `npm_config_prefix=${directory}`, "sh", "-ec", script);
+  }
+
   it("works when it is packed from unbuilt sources and installed without scripts", () => {
-    const archive = join(sources, run(sources, "npm", "pack", "--silent").trim());
-    run(directory, "npm", "install", "--global", "--prefix=.", "--ignore-scripts", archive);
+    follow(sources, "Install the command (2)");
     assertWorks(join(directory, "lib"), join(directory, "bin/weir"));
   });
 
@@ -47,8 +56,7 @@ describe("the npm package [needs: fuse]", function () {
   });
 
   it("works when it is installed globally from a Git URL", () => {
-    const url = `git+file://${sources}`;
-    run(directory, "npm", "install", "--global", `--prefix=${directory}`, url);
+    follow(directory, "Install the command");
     assertWorks(join(directory, "lib"), join(directory, "bin/weir"));
   });
 

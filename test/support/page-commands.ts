@@ -31,6 +31,32 @@ export function pageBlocks(page: string): CodeBlock[] {
   return blocks;
 }
 
+/**
+ * Returns the blocks that a reader runs, by the nearest heading above each. Further blocks under one
+ * heading are "HEADING (2)" and so on. A block in an unknown language counts as commands.
+ */
+export function commandBlocks(page: string): Map<string, CodeBlock> {
+  const blocks = new Map<string, CodeBlock>();
+  for (const block of pageBlocks(page)) {
+    if (["text", "yaml", "json", "ini"].includes(block.language)) continue;
+    const heading = block.subheading || block.heading;
+    let name = heading;
+    for (let nth = 2; blocks.has(name); nth++) name = `${heading} (${nth})`.trim();
+    blocks.set(name, block);
+  }
+  return blocks;
+}
+
+/**
+ * Returns the code of one of `commandBlocks`.
+ * @throws AssertionError if there is none
+ */
+export function commandBlock(page: string, name: string): string {
+  const block = commandBlocks(page).get(name);
+  assert.ok(block !== undefined, `${page} has no commands under "${name}"`);
+  return block.code;
+}
+
 function isUnder(block: CodeBlock, heading: string): boolean {
   return block.heading === heading || (heading !== "" && block.subheading === heading);
 }

@@ -6,6 +6,7 @@ import { cp, mkdir, readFile, writeFile } from "node:fs/promises";
 import { hostname } from "node:os";
 import { join } from "node:path";
 import { useGatewayCluster } from "../../integration/gateway/gateway-cluster.ts";
+import { commandBlock } from "../../support/page-commands.ts";
 import { withTempDir } from "../../support/temp-dir.ts";
 import { configOfUser } from "../../support/users.ts";
 
@@ -58,7 +59,7 @@ describe("The Hadoop file system [needs: maven]", function () {
   });
 
   it("runs the commands of its guide", async () => {
-    const guide = await readFile("docs/guides/hadoop.md", "utf8");
+    const guide = commandBlock("guides/hadoop.md", "First commands");
     const commands = guide.match(/^.*hadoop fs .*/gm)!.join("\n");
     const script = commands.replaceAll("hadoop fs", "$HADOOP_FS");
     const output = execFileSync("sh", ["-ec", script], { env, encoding: "utf8" });

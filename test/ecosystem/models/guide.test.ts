@@ -13,7 +13,8 @@ import {
 import type { Dataset } from "../../../src/kubernetes/operator/dataset/resource.ts";
 import { CountedCluster } from "../../integration/reads/counted-cluster.ts";
 import { codeBlocks } from "../../support/page-commands.ts";
-import { GuideShell, runScript } from "../guide-shell.ts";
+import { GuideShell } from "../guide-shell.ts";
+import { modelsPython } from "./python.ts";
 
 describe("The guide to models [needs: fuse] [needs: root]", function () {
   this.timeout(1_200_000);
@@ -33,11 +34,7 @@ describe("The guide to models [needs: fuse] [needs: root]", function () {
   });
 
   it("loads it with transformers [needs: torch]", async () => {
-    const requirements = join(import.meta.dirname, "requirements.txt");
-    const install = ["models", requirements, "--no-compile", "--only-binary=:all:"];
-    const python =
-      process.env["WEIR_TEST_TORCH_PYTHON"] ?? `${runScript("venv.sh", ...install)}/bin/python`;
-    shell.addProgram("python", `'${python}'`);
+    shell.addProgram("python", `'${modelsPython()}'`);
     await shell.follow("Load it");
   });
 

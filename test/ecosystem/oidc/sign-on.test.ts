@@ -23,7 +23,9 @@ import { eventually } from "../../support/eventually.ts";
 import { freePorts } from "../../support/free-ports.ts";
 import { startGateway, type TestGateway } from "../../support/gateway.ts";
 import { type ControlledProcess, LocalCluster, programOf } from "../../support/local-cluster.ts";
+import { commandBlock } from "../../support/page-commands.ts";
 import { assertS3Error, s3ClientOf } from "../../support/s3-api.ts";
+import { GuideShell } from "../guide-shell.ts";
 import { authenticate, clientSecret, startProvider } from "./provider.ts";
 
 const run = promisify(execFile);
@@ -200,6 +202,14 @@ describe("Single sign-on [needs: browser]", function () {
     const ann = { preferred_username: "ann", groups: ["staff", "ml"] };
     let token: string;
 
+    /** Opens the link that `weir login` prints, and signs in there. */
+    async function confirm(subject: string, output: () => Promise<string>) {
+      const link = async () => /Open (\S+)\n/.exec(await output())?.[1];
+      const page = await newPage(await eventually("a link", link, 60_000));
+      await page.getByRole("button", { name: "Continue" }).click();
+      await authenticate(page, subject);
+    }
+
     async function login(subject = "id-ann", claims = ann) {
       provider.accounts.set(subject, claims);
       const cli = run(process.execPath, [...programOf("cli"), "login", "--json", "-c", configFile]);
@@ -207,10 +217,7 @@ describe("Single sign-on [needs: browser]", function () {
       try {
         let output = "";
         cli.child.stderr!.on("data", (data: string) => (output += data));
-        const url = await eventually("a link", () => /Open (\S+)\n/.exec(output)?.[1], 60_000);
-        const page = await newPage(url);
-        await page.getByRole("button", { name: "Continue" }).click();
-        await authenticate(page, subject);
+        await confirm(subject, async () => output);
         const { tokenFile } = JSON.parse((await cli).stdout) as { tokenFile: string };
         assert.equal((await fs.stat(tokenFile)).mode & 0o777, 0o600);
         token = await fs.readFile(tokenFile, "utf8");
@@ -220,6 +227,20 @@ describe("Single sign-on [needs: browser]", function () {
     }
 
     before(() => login());
+
+    it("signs in and out as the guide says", async () => {
+      const own = { directory: cluster.directory, configPath: configFile };
+      const shell = new GuideShell("", own, { XDG_STATE_HOME: join(cluster.directory, "reader") });
+      const prompt = join(shell.directory, "prompt");
+      await fs.writeFile(prompt, "");
+      const script = commandBlock("guides/single-sign-on.md", "Signing in");
+      const [output] = await Promise.all([
+        shell.run(`exec 2>prompt\n${script}`),
+        confirm("id-ann", () => fs.readFile(prompt, "utf8")),
+      ]);
+      assert.match(output, /^sso.ann: role user/m);
+      await assert.rejects(shell.run("weir whoami"), /run weir login/);
+    });
 
     it("gives the CLI and the SDK a credential, for this cluster only", async () => {
       assert.match((await weir(configFile, "whoami")).stdout, /^sso.ann: role user/);

@@ -1,16 +1,14 @@
 /** Checks clients/r, and runs the code of its guide, on a cluster from `weir start`. */
 import assert from "node:assert/strict";
 import { execFileSync, spawnSync } from "node:child_process";
-import { mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import { mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
+import { commandBlock } from "../../support/page-commands.ts";
 import { installR } from "./install.ts";
 
 const timeoutMs = 900_000;
-const guide = readFileSync("docs/guides/r.md", "utf8");
-const [setUp, files, lineage, generate, aggregate] = [
-  ...guide.matchAll(/^```\w+\n(.*?)^```/gms),
-].map(([, code]) => code);
+const example = (name: string) => commandBlock("guides/r.md", name);
 
 describe("The R package", function () {
   this.timeout(timeoutMs);
@@ -45,7 +43,7 @@ describe("The R package", function () {
     };
     shell("mkdir bin library");
     symlinkSync(resolve("dist/programs/cli/main.js"), join(directory, "bin/weir"));
-    const exported = shell(`weir start --detach --no-fuse --ports auto\n${setUp}\nenv`);
+    const exported = shell(`weir start --detach --no-fuse --ports auto\n${example("")}\nenv`);
     for (const [, name, value] of exported.matchAll(/^(AWS_\w+)=(.*)$/gm))
       environment[name!] = value;
   });
@@ -75,13 +73,13 @@ describe("The R package", function () {
   });
 
   it("runs the guide's examples of files and lineage", () => {
-    assert.match(runR(files!), /cars\.csv +file/);
-    assert.match(runR(lineage!), /4 26\.66364/);
+    assert.match(runR(example("Files")), /cars\.csv +file/);
+    assert.match(runR(example("Lineage")), /4 26\.66364/);
   });
 
   it("aggregates data several times larger than its peak memory", () => {
-    runR(generate!);
-    const output = runR(`${aggregate}
+    runR(example("Data frames larger than memory"));
+    const output = runR(`${example("Data frames larger than memory (2)")}
       writeLines(grep("VmHWM", readLines("/proc/self/status"), value = TRUE))
       cat("Bytes:", sum(weir_list("/demo/power", recursive = TRUE)$size), "\\n")
       day <- arrow::read_parquet("day.parquet")

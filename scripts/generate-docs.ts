@@ -4,7 +4,7 @@
  * docs, the help, the sources, the dashboard or a deployment file names an unknown `weir` command or
  * option.
  */
-import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
+import { existsSync, globSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import type { CliContext } from "../src/cli/context.ts";
 import { buildProgram } from "../src/cli/program.ts";
@@ -35,7 +35,8 @@ if (process.argv.includes("--check")) {
   const below = ["docs", "src", "dashboard", "deploy"].flatMap((top) =>
     readdirSync(top, { recursive: true, encoding: "utf8" }).map((name) => join(top, name)),
   );
-  for (const path of [...readdirSync("."), ...below]) {
+  const readmes = globSync("{clients/*,examples/**}/README.md");
+  for (const path of [...readdirSync("."), ...below, ...readmes]) {
     if (!/\.(md|tsx?|ya?ml|tpl|txt|service)$/.test(path)) continue;
     const text = readFileSync(path, "utf8");
     const links = path.endsWith(".md") ? brokenLinks(path, text) : [];

@@ -37,6 +37,7 @@ export const inventory: Readonly<Record<string, Readonly<Record<string, Runner>>
   "guides/data-sets.md": { [rest]: cloud },
   "guides/fuse.md": { [rest]: local },
   "guides/hadoop.md": {
+    // It runs the lines with `hadoop fs`, after its own build of the jar.
     "First commands": "ecosystem/hadoop/hadoop",
     ...each("ecosystem/hive/existing-table.ts", "Existing Hive tables", "Querying Hive tables"),
   },

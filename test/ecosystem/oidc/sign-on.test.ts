@@ -229,6 +229,7 @@ describe("Single sign-on [needs: browser]", function () {
     before(() => login());
 
     it("signs in and out as the guide says", async () => {
+      provider.accounts.set("id-fay", { ...ann, preferred_username: "fay" });
       const own = { directory: cluster.directory, configPath: configFile };
       const shell = new GuideShell("", own, { XDG_STATE_HOME: join(cluster.directory, "reader") });
       const prompt = join(shell.directory, "prompt");
@@ -236,9 +237,9 @@ describe("Single sign-on [needs: browser]", function () {
       const script = commandBlock("guides/single-sign-on.md", "Signing in");
       const [output] = await Promise.all([
         shell.run(`exec 2>prompt\n${script}`),
-        confirm("id-ann", () => fs.readFile(prompt, "utf8")),
+        confirm("id-fay", () => fs.readFile(prompt, "utf8")),
       ]);
-      assert.match(output, /^sso.ann: role user/m);
+      assert.match(output, /^sso.fay: role user/m);
       await assert.rejects(shell.run("weir whoami"), /run weir login/);
     });
 

@@ -87,7 +87,7 @@ const layers: Readonly<Record<string, readonly string[]>> = {
     ...["cluster", "mounts", "policies", "extents", "retention", "access", "sessions", "multipart"],
     ...["writeback", "directory-leases", "namespace", "conflicts", "trash", "content"],
     ...["lineage", "tree-ops"],
-    ...["namespace", "removal", "multipart", "content", "writeback", "lineage"].map(
+    ...["namespace", "removal", "multipart", "content", "writeback", "lineage", "restore"].map(
       (name) => `commands/${name}`,
     ),
     ...["commands", "."],

@@ -16,9 +16,14 @@ const stateTones = {
   running: "info",
   done: "good",
   failed: "bad",
+  incomplete: "warn",
   cancelled: "neutral",
 } satisfies Record<string, Tone>;
-const stateOf = ({ state, failed }: DataJob) => (state === "done" && failed > 0 ? "failed" : state);
+
+function stateOf({ state, failed, restore }: DataJob) {
+  if (state !== "done") return state;
+  return failed > 0 ? "failed" : restore?.skipped ? "incomplete" : state;
+}
 
 const columns: Column<DataJob>[] = [
   {
@@ -88,13 +93,14 @@ function Cancel({ id, kind, state }: DataJob) {
   return <Action label="Cancel" run={run} done={`Cancelled job ${id}`} />;
 }
 
-function Target({ path, pattern, failed, failures }: DataJob) {
+function Target({ path, pattern, failed, failures, restore }: DataJob) {
   return (
     <>
       <code>
         <Name text={path ?? "(deleted)"} />
       </code>{" "}
       <code class="muted">{pattern}</code>
+      {restore && <Restore {...restore} isElsewhere={restore.from !== path} />}
       {failed > 0 && (
         <details class="small">
           <summary>{plural(failed, "failure")}</summary>
@@ -112,7 +118,38 @@ function Target({ path, pattern, failed, failures }: DataJob) {
   );
 }
 
+function Restore(restore: NonNullable<DataJob["restore"]> & { isElsewhere: boolean }) {
+  const { from, isElsewhere, asOfMs, unchanged, skipped, skips } = restore;
+  return (
+    <>
+      <div class="muted small">
+        {isElsewhere && (
+          <>
+            <Name text={from} />{" "}
+          </>
+        )}
+        as of {new Date(asOfMs).toLocaleString()}, {formatCount(unchanged)} unchanged
+      </div>
+      {skipped > 0 && (
+        <details class="small">
+          <summary>{formatCount(skipped)} skipped</summary>
+          {skips.map(({ path, reason }) => (
+            <p>
+              <code>
+                <Name text={path} />
+              </code>{" "}
+              <span class="muted">{reason}</span>
+            </p>
+          ))}
+        </details>
+      )}
+    </>
+  );
+}
+
 function Progress(job: DataJob) {
+  if (job.restore && job.dryRun)
+    return <span class="muted small">{plural(job.matched, "file")} would be restored</span>;
   const { state, done, totalFiles, remainingMs } = job;
   const share = shareOf(job);
   return (
@@ -152,16 +189,21 @@ function JobFields() {
           <option value="free">Free from the cache</option>
           <option value="persist">Persist to the UFS</option>
           <option value="replicate">Replicate</option>
+          <option value="restore">Restore from a versioned bucket</option>
         </select>
       </label>
       <label class="stack tight">
         Path
         <input name="path" required pattern="/.*" title="An absolute path" placeholder="/data" />
       </label>
-      <label class="stack tight">
-        Only files that match (optional)
-        <input name="pattern" placeholder="**/*.parquet" />
-      </label>
+      {kind === "restore" ? (
+        <RestoreFields />
+      ) : (
+        <label class="stack tight">
+          Only files that match (optional)
+          <input name="pattern" placeholder="**/*.parquet" />
+        </label>
+      )}
       {kind === "replicate" && (
         <label class="stack tight">
           Replicas
@@ -172,12 +214,33 @@ function JobFields() {
   );
 }
 
-function startJob({ kind, path, pattern, replicas }: Record<string, string>) {
+function RestoreFields() {
+  return (
+    <>
+      <label class="stack tight">
+        As it was at (your local time)
+        <input name="asOf" type="datetime-local" step={1} required />
+      </label>
+      <label class="stack tight">
+        To another path (optional)
+        <input name="to" pattern="/.*" title="An absolute path" placeholder="/data-old" />
+      </label>
+      <label>
+        <input name="dryRun" type="checkbox" /> Only report what would be restored
+      </label>
+    </>
+  );
+}
+
+function startJob({ kind, path, pattern, replicas, asOf, to, dryRun }: Record<string, string>) {
   const body = {
     kind,
     path,
     pattern: pattern || undefined,
     replicas: replicas && Number(replicas),
+    asOfMs: asOf && new Date(asOf).getTime(),
+    to: to || undefined,
+    dryRun: dryRun === undefined ? undefined : true,
   };
   return api("/data-jobs", { method: "POST", body });
 }

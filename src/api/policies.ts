@@ -2,6 +2,7 @@
 import type { WeirClient } from "../client/client.ts";
 import type { DataPolicyInfo, DataPolicyRun, TreeOpInfo } from "../rpc/protocol/types/tree-ops.ts";
 import type { ShareInfo } from "../rpc/protocol/types/cache-shares.ts";
+import { emptyReport, pathInMount } from "../rpc/protocol/types/restores.ts";
 import { uidOf } from "../rpc/protocol/namespace.ts";
 import type { SkippedLinks } from "../rpc/protocol/links.ts";
 import type { PathPolicy as StoredPolicy } from "../rpc/protocol/path-policy.ts";
@@ -86,12 +87,31 @@ export function dataJobOf(treeOp: TreeOpInfo): DataJob {
     pattern: settings?.pattern && toApiPath(settings.pattern),
     replicas: job?.replicas,
     bytesPerSecond: settings?.bytesPerSecond,
-    dryRun: work.kind === "migrate" && work.isDryRun,
+    dryRun: isDryRun(work),
     uid: uidOf(caller),
     totalBytes,
     totalFiles: treeOp.state === "done" ? progress.matched : treeOp.totalFiles,
     remainingMs: leftMs,
+    restore: restoreOf(treeOp),
     skippedLinks: skippedLinksOf(treeOp.skippedLinks),
+  };
+}
+
+export function isDryRun(work: TreeOpInfo["work"]): boolean {
+  return work.kind === "restore" ? work.job.isDryRun : work.kind === "migrate" && work.isDryRun;
+}
+
+function restoreOf({ work, restored = emptyReport }: TreeOpInfo): DataJob["restore"] {
+  if (work.kind !== "restore") return undefined;
+  const skips = restored.skips.map(({ path, reason }) => ({
+    path: toApiPath(path),
+    reason: toApiMessage(reason),
+  }));
+  return {
+    from: toApiPath(pathInMount(work.job, work.job.source)),
+    asOfMs: work.job.asOfMs,
+    ...restored,
+    skips,
   };
 }
 

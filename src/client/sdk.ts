@@ -30,6 +30,8 @@ import type { CacheSurvey } from "./monitoring/cache-survey.ts";
 import { errorAt, withPathErrors } from "./path-errors.ts";
 import { fromText, toText } from "./path-names.ts";
 import { decodePaths, WeirLineage } from "./sdk/lineage.ts";
+import type { RestoreOptions } from "./admin/restores.ts";
+import { type Restored, restoreAsOf } from "./sdk/restore.ts";
 import type { FailureSummary } from "./lineage/logs/failed-runs.ts";
 import type { JobFreshness, ReproStep } from "./lineage/incremental-runs/jobs.ts";
 import type { LogEntry, ReadLogOptions } from "./lineage/logs/job-logs.ts";
@@ -59,6 +61,8 @@ export type {
   ReadLogOptions,
   RecoveryWait,
   ReproStep,
+  Restored,
+  RestoreOptions,
 };
 
 export type { FileRange, ListedFile };
@@ -235,6 +239,15 @@ export class Weir extends WeirLineage {
    */
   async restore(path: string, { force }: { force?: boolean } = {}): Promise<number> {
     return (await this.#client.trash.restore(fromText(path), { force })).done;
+  }
+
+  /**
+   * Brings back a file or tree as it was in a versioned S3 bucket, and waits for that. Newer names stay.
+   * @throws WeirError `NotSupported` on other storage; `InvalidArgument` without versioning or for a
+   *   time in the future; `NotFound` if nothing was there; the first failure of a file
+   */
+  restoreAsOf(path: string, options: RestoreOptions): Promise<Restored> {
+    return restoreAsOf(this.#client, path, options);
   }
 
   /**

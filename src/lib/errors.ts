@@ -136,6 +136,12 @@ export function partsOf(message: string): { readonly operation?: string; readonl
     : { operation, reason };
 }
 
+/** Returns the REASON of a message that several layers have each prefixed with their operation. */
+export function innermostReason(message: string): string {
+  const { operation, reason } = partsOf(message);
+  return operation === undefined ? reason : innermostReason(reason);
+}
+
 /** Returns a copy of the error that says the operation may have taken effect. */
 export function withOutcomeUnknown(error: WeirError): WeirError {
   return new WeirError(error.code, error.message, { cause: error, outcome: "unknown" });

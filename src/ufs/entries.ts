@@ -156,6 +156,43 @@ export interface KeyPage {
   readonly last: boolean;
 }
 
+export interface PastOptions extends Pick<ListOptions, "signal" | "onProgress" | "pace"> {
+  /** Unix time, by the store's clock. */
+  readonly asOfMs: number;
+  /** The `after` of the previous page, or the `upTo` of one of its runs. */
+  readonly after?: string | undefined;
+  /** Lists only the commit markers whose trees have `level` path components. */
+  readonly markers?: { readonly level: number; readonly patterns: readonly string[] } | undefined;
+}
+
+export interface PastDirectory {
+  readonly name: string;
+  /** Undefined if the store has no record of them. */
+  readonly rights: Rights | undefined;
+  readonly mtime: UfsTimestamp | undefined;
+}
+
+export interface PastFile {
+  /** Relative to the mount's root. */
+  readonly key: string;
+  readonly entry: UfsListEntry;
+}
+
+/** Consecutive files of the last of `directories` or, without any, that directory's marker. */
+export interface PastRun {
+  readonly directories: readonly PastDirectory[];
+  readonly files: readonly PastFile[];
+  /** The last key of the run. */
+  readonly upTo: string;
+}
+
+export interface PastPage {
+  /** In key order, so a directory precedes its entries. There may be none. */
+  readonly runs: readonly PastRun[];
+  /** Undefined in the last page. */
+  readonly after: string | undefined;
+}
+
 export interface CommitOptions extends Pick<ListOptions, "signal" | "pace"> {
   /** Default: the commit that the mount's revision names now. */
   readonly commit?: string | undefined;

@@ -24,6 +24,8 @@ import type {
   ListOptions,
   KeyOptions,
   KeyPage,
+  PastOptions,
+  PastPage,
   TreeOptions,
   TreeDirectory,
 } from "./entries.ts";
@@ -328,6 +330,9 @@ export interface LinkOptions extends Conditional {
   readonly attributes?: UfsAttributes | undefined;
 }
 
+/** `key` and the pinned `fingerprint` are from `listPast`. `attributes` override the version's own. */
+export type RestoreOptions = LinkOptions & { readonly key: string; readonly fingerprint: string };
+
 export interface FoundProperties {
   readonly fingerprint: string;
   readonly properties: ClientProperties;
@@ -437,6 +442,13 @@ export interface UnderFileSystem {
    * bucket, the fingerprints are pinned.
    */
   listKeys?(path: string, options: KeyOptions): Promise<KeyPage>;
+  /**
+   * Lists one page of the file or tree that was at `path` in a versioned bucket.
+   * @throws WeirError `InvalidArgument` without versioning, or for a time in the future
+   */
+  listPast?(path: string, options: PastOptions): Promise<PastPage>;
+  /** Copies an old version to `path` inside the bucket, and returns the copy's fingerprint. */
+  restore?(path: string, options: RestoreOptions): Promise<string | undefined>;
   /** Lists one page of a commit's files, at all depths. See commit-files.ts. */
   listCommit?(path: "", options: CommitOptions): Promise<CommitPage>;
   /** Returns a path's status, or undefined if it is missing. */

@@ -3,7 +3,7 @@ import * as z from "zod";
 import { apiPath } from "./common.ts";
 import { bytesPerSecond, count, epochMs, positive, shownPath, totalBytes } from "./fields.ts";
 
-const kinds = ["load", "free", "persist", "replicate"] as const;
+const kinds = ["load", "free", "persist", "replicate", "restore"] as const;
 const settings = {
   pattern: z.string().optional().describe("Glob for the path below the directory"),
   replicas: positive.optional().describe("Required for `replicate`"),
@@ -11,7 +11,16 @@ const settings = {
 };
 
 /** Body of `POST /data-jobs`, which returns the `DataJob` */
-export const newDataJob = z.strictObject({ kind: z.enum(kinds), path: apiPath, ...settings });
+export const newDataJob = z.strictObject({
+  kind: z.enum(kinds),
+  path: apiPath,
+  ...settings,
+  asOfMs: count
+    .optional()
+    .describe("Required for `restore`: the time whose files come back, in Unix milliseconds"),
+  to: apiPath.optional().describe("For `restore`: another path on the same mount"),
+  dryRun: z.boolean().optional().describe("For `restore`: only report what would be restored"),
+});
 export type NewDataJob = z.input<typeof newDataJob>;
 
 export const jobProgress = z.object({
@@ -25,7 +34,9 @@ export const jobProgress = z.object({
   done: count.describe("Files finished"),
   failed: count.describe("Files that failed"),
   processedBytes: totalBytes.describe("Size of the files selected so far"),
-  movedBytes: totalBytes.describe("Bytes loaded, freed, persisted, replicated or migrated"),
+  movedBytes: totalBytes.describe(
+    "Bytes loaded, freed, persisted, replicated, migrated or restored",
+  ),
   failures: z
     .array(z.object({ path: shownPath, code: z.string(), detail: z.string() }))
     .describe("The first few failures"),
@@ -48,6 +59,18 @@ export const dataJob = jobProgress.extend({
     .optional()
     .describe("The number of all files to process, also after a cancellation, if known"),
   remainingMs: count.optional().describe("Estimated time until the job finishes"),
+  restore: z
+    .object({
+      from: shownPath.describe("The path whose past is restored at `path`"),
+      asOfMs: epochMs,
+      unchanged: count.describe("Files that already equal their old version"),
+      directories: count.describe("Directories that were created, or got their old rights"),
+      privateDirectories: count.describe("Those that got mode 0700 in place of their own rights"),
+      skipped: count.describe("Files and directories that were left as they are"),
+      skips: z.array(z.object({ path: shownPath, reason: z.string() })).describe("The first few"),
+    })
+    .optional()
+    .describe("The report of a restore. In a dry run, `matched` counts the files to restore"),
   skippedLinks: z
     .object({
       count,

@@ -1,5 +1,6 @@
 /** Parses option values, such as sizes, numbers and durations with unit suffixes. */
 import { InvalidArgumentError } from "commander";
+import { expectedTime, parseTimeMs } from "../../lib/as-of.ts";
 import { count, duration, interval, type Quantity, size } from "../../lib/units.ts";
 
 /** Returns an option parser for a quantity. It throws if the text is invalid. */
@@ -37,3 +38,9 @@ export function parseMode(text: string): number {
 /** The values accepted by --write-type and --read-type. */
 export const writeTypes = ["MUST_CACHE", "ASYNC_THROUGH", "CACHE_THROUGH", "THROUGH"] as const;
 export const readTypes = ["CACHE", "CACHE_PROMOTE", "NO_CACHE"] as const;
+
+export function parseTime(text: string): Date {
+  const timeMs = parseTimeMs(text, Date.now());
+  if (timeMs === undefined) throw new InvalidArgumentError(`expected ${expectedTime}`);
+  return new Date(timeMs);
+}

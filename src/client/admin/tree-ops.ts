@@ -6,6 +6,7 @@ import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { DataJob, TreeChange, TreeOpInfo } from "../../rpc/protocol/types/tree-ops.ts";
 import { isIndexed, rangeAt } from "../by-path/data-sets.ts";
 import { PathOperations } from "../paths.ts";
+import { type RestoreOptions, startRestore } from "./restores.ts";
 
 export class TreeOps extends PathOperations {
   /** Starts a recursive change, such as `chown -R`, and returns the new operation's status. */
@@ -44,9 +45,15 @@ export class TreeOps extends PathOperations {
     return await this.get(treeOp);
   }
 
+  /** Starts a restore from a bucket's old versions, and returns its status. See restores.ts. */
+  async startRestore(path: string, options: RestoreOptions): Promise<TreeOpInfo> {
+    return await this.get(await startRestore(this.paths, path, options));
+  }
+
   /** Returns running and recently finished operations, in start order. */
   async all(): Promise<readonly TreeOpInfo[]> {
-    return (await this.paths.read(masterApi.treeOps, {})).treeOps;
+    const { treeOps, restores = [] } = await this.paths.read(masterApi.treeOps, {});
+    return [...treeOps, ...restores].sort((a, b) => a.id - b.id);
   }
 
   /** @throws WeirError `NotFound` */

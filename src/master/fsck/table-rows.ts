@@ -261,7 +261,7 @@ export class TableRows {
     this.#queued.set(op.mountId, (this.#queued.get(op.mountId) ?? 0) + 1);
     this.#checkKey(key, keys.writebackOpKey(op.mountId, op.id), `operation id ${op.id}`);
     const { action } = op;
-    if (action.kind === "migrate") {
+    if (action.kind === "migrate" || action.kind === "restore") {
       const { filesInTransit } = this.#context.tables;
       filesInTransit.set(action.treeOp, (filesInTransit.get(action.treeOp) ?? 0) + 1);
     }

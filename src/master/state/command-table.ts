@@ -60,6 +60,7 @@ import { edgeOf, inodeOf, mountOf } from "./core/queries.ts";
 import { reapGarbage, reapRemoved } from "./commands/removal/reap.ts";
 import { closeSession, openSession, resumeSession, touchSessions } from "./commands/sessions.ts";
 import { cancelTreeOp, startDataJob, startTreeOp, stepTreeOp } from "./commands/tree-ops.ts";
+import { restoreClaims, startRestore, stepRestore } from "./commands/restore/restores.ts";
 import { deleteTree } from "./commands/removal/trees.ts";
 import { deferMarker } from "./commands/writeback/defer-marker.ts";
 import * as writeback from "./commands/writeback/completion.ts";
@@ -78,7 +79,7 @@ import {
 } from "./access/users.ts";
 import { removeXattr, setXattr } from "./commands/namespace/xattrs.ts";
 import { finishStaging, forgetStaging, startStaging } from "./writeback/staging.ts";
-import { treeClaims } from "./directory-leases/claims.ts";
+import { readClaims, treeClaims } from "./directory-leases/claims.ts";
 import {
   acquireDirectories,
   endDirectoryLeases,
@@ -171,6 +172,8 @@ const inputFiles = ({ files }: CommandOf<"expandInputs" | "recordVersions">) =>
 const loaded = ({ inodes }: CommandOf<"loadAttributes">) => inodes.map(inodeField);
 const prefixes = ({ inodes }: CommandOf<"markPrefixes">) => inodes;
 const heirs = ({ entries }: CommandOf<"inheritOutputRights">) => entries.map(inodeField);
+
+const restoredPlaces = ({ from, to }: CommandOf<"startRestore">) => [from, to?.parent ?? from];
 
 const leaseRoles = ({ mode }: { readonly mode: string }) => (mode === "shared" ? readers : writers);
 const lockRoles = ({ isExclusive }: CommandOf<"lock">) => (isExclusive ? writers : readers);
@@ -322,6 +325,9 @@ const clientTable: Table<ClientCommand["kind"]> = {
   // Background operations and lineage
   startTreeOp: describe(startTreeOp, users, inode, "noQuota", "noScan", walksTree),
   startDataJob: describe(startDataJob, users, inode, "noQuota", "noScan", walksTree),
+  startRestore: describe(startRestore, users, restoredPlaces, "noQuota", "noScan", {
+    claims: restoreClaims,
+  }),
   cancelTreeOp: describe(cancelTreeOp, users, "noInodes", "noQuota", "noScan"),
   recordLineage: describe(recordLineage, users, outputsOf, "quota", "noScan", {
     revalidates: (check, command) => outputsOf(command).forEach((each) => check.name(each)),
@@ -458,6 +464,9 @@ const leaderTable: Table<Exclude<Kind, ClientCommand["kind"]>> = {
   expire: describe(expire, "leader", namesIn, "noQuota", "noScan"),
   expireTrash: describe(expireTrash, "leader", "noInodes", "noQuota", "noScan"),
   stepTreeOp: describe(stepTreeOp, "leader", namesIn, "noQuota", "noScan"),
+  stepRestore: describe(stepRestore, "leader", "selfChecked", "noQuota", "noScan", {
+    claims: (reader, _, { inode: read }) => readClaims(reader, read ? [read] : []),
+  }),
   clearExtents: describe(
     clearExtentsStep,
     "leader",

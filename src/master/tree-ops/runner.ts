@@ -7,8 +7,8 @@
  *
  * Invariants
  * 1. One proposal of at most `namesPerTurn` entries is in flight at a time, and each is followed by
- *    a pause as long as the proposal took, which leaves time for client requests. Data jobs and
- *    removals run separately (data-job.ts, removal.ts).
+ *    a pause as long as the proposal took, which leaves time for client requests. Data jobs,
+ *    restores and removals run separately (data-job.ts, restore.ts, removal.ts).
  * 2. An operation is suspended while it waits for directory loading, a write-back backlog or its
  *    rate limit. Other operations continue meanwhile.
  */
@@ -51,7 +51,7 @@ const rateLimitTurnMs = 1000;
 const maxSuspendMs = 3_600_000;
 
 export interface TreeOpsOptions extends TreeRemovalOptions {
-  /** Runs a data job until it is complete or `signal` is aborted. */
+  /** Runs a data job or a restore until it is complete or `signal` is aborted. */
   readonly runDataJob: (id: TreeOpId, signal: AbortSignal) => Promise<void>;
 }
 
@@ -87,19 +87,14 @@ export class TreeOps {
     const { reader, leaderTerm, runDataJob } = this.#options;
     if (leaderTerm.signal.aborted) return;
     const treeOp = treeOpOf(reader, id);
-    if (
-      treeOp?.state === "running" &&
-      (treeOp.work.kind === "data" || treeOp.work.kind === "remove")
-    ) {
+    const isJob = treeOp?.work.kind === "data" || treeOp?.work.kind === "restore";
+    if (treeOp?.state === "running" && (isJob || treeOp.work.kind === "remove")) {
       if (this.#jobs.has(id)) return;
       const ending = new AbortController();
       this.#jobs.set(id, ending);
       const { signal, unlink } = joinSignals(leaderTerm.signal, ending.signal);
-      const job =
-        treeOp.work.kind === "data"
-          ? runDataJob(id, signal)
-          : removeTree(id, signal, this.#options);
-      if (treeOp.work.kind === "data") void this.#cancelIfCutShort(id, signal);
+      const job = isJob ? runDataJob(id, signal) : removeTree(id, signal, this.#options);
+      if (isJob) void this.#cancelIfCutShort(id, signal);
       void job.then(() => {
         // A job whose tree has gone ends with files still in flight.
         ending.abort();

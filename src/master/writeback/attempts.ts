@@ -54,6 +54,7 @@ const verbs: Readonly<Record<WritebackOpAction["kind"], string>> = {
   mkdir: "create directory",
   symlink: "create symbolic link",
   migrate: "move between layers",
+  restore: "restore",
   setAttributes: "set attributes of",
 };
 
@@ -154,6 +155,8 @@ export class WritebackAttempts {
         // Dropping that at once would cost a log entry per line, so it joins the logger's next one.
         if (isQueuedAgain(reader, op)) await this.#untilCommit([pending]);
         await this.#outcomes.commit([pending], [done(op, {})]);
+        // An attempt before the job was cancelled may have made the copy.
+        if (op.action.kind === "restore") this.#outcomes.resync(op);
         return;
       }
       const attempt = attemptOf(op, work);
@@ -238,7 +241,7 @@ export class WritebackAttempts {
   }
 
   /** Ends a conditional write that has not started, without any effect. Never rejects. */
-  async abandon(pending: PendingWriteback, error: string): Promise<void> {
+  async abandon(pending: PendingWriteback, error: string | undefined): Promise<void> {
     const { propose, leaderTerm } = this.#options;
     // It must not start any more, even if the outcome of the proposal is unknown.
     pending.pause = { reason: "backoff", untilMs: Infinity };

@@ -16,6 +16,8 @@ import type {
 } from "../../lib/ids.ts";
 import { writebackOpKey } from "../state/core/keys.ts";
 import { type WritebackOp, writebackOp } from "../state/core/records/writeback.ts";
+import { maxSingleUploadBytes } from "../../lib/s3-limits.ts";
+import { conditionalWritesOf } from "../state/writeback/reserved-entries.ts";
 import type { StateEvent } from "../state/context/context.ts";
 import { nearIds } from "../state/writeback/places.ts";
 import { isSuperseded } from "../state/writeback/superseded.ts";
@@ -150,17 +152,28 @@ export class WritebackQueue {
         this.#endBackpressure(event.mount);
         this.#options.pacer?.unmounted(event.mount);
       } else if (event.kind === "treeOpCancelled") {
-        this.#cancelMigrations(event.treeOp);
+        this.#cancelCopies(event.treeOp);
       }
     }
   }
 
-  #cancelMigrations(treeOp: TreeOpId): void {
+  /** Ends the operations of a cancelled migration or restore. */
+  #cancelCopies(treeOp: TreeOpId): void {
     for (const { writeback } of this.#queues.values()) {
       for (const { op, cancel } of writeback.started) {
         if (op.action.kind === "migrate" && op.action.treeOp === treeOp) cancel?.abort();
       }
+      for (const { op: id } of conditionalWritesOf(this.#options.reader)) {
+        const pending = writeback.get(id);
+        const action = pending?.op.action;
+        if (action?.kind !== "restore" || action.treeOp !== treeOp) continue;
+        // One request may take effect anyway, and its result is worth the short wait.
+        if (action.file.entry.size > maxSingleUploadBytes) pending!.cancel?.abort();
+        if (pending!.phase === "blocked") void this.#attempts.abandon(pending!, undefined);
+        else if (pending!.phase === "paused") writeback.resetBackoff([pending!]);
+      }
     }
+    this.#planRound();
   }
 
   /**

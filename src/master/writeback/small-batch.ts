@@ -66,7 +66,7 @@ interface Prepared {
 /** Returns whether a write-back operation is small and simple enough to run in a batch. */
 export function isSmall(reader: PointReader, op: WritebackOp): boolean {
   const { action, failed, isConditional } = op;
-  if (isConditional === true) return false;
+  if (isConditional === true || action.kind === "restore") return false;
   if (action.kind === "rename" || action.kind === "migrate" || failed !== undefined) return false;
   if (action.path.length > maxPathBytes) return false;
   if (action.kind === "delete") return action.of === "emptyDirectory";

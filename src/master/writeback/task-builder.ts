@@ -180,6 +180,8 @@ export async function workOf(
         attributes,
       });
     }
+    case "restore":
+      return anywhere({ kind: "restore", path: action.path, file: action.file, base });
     case "migrate": {
       const { path, from, to, keep, inode } = action;
       const fingerprint = sourceOf(inodeOf(reader, inode))?.fingerprint;

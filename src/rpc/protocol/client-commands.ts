@@ -24,6 +24,7 @@ import { leaseMode, leaseRelease } from "./directory-leases.ts";
 import { jobMove } from "./lineage/job-location.ts";
 import { jobPlace } from "./lineage/saved-files.ts";
 import { multipartCommands, uploadCompletion } from "./multipart.ts";
+import { restoreRequestFields } from "./types/restores.ts";
 import { dataJob, treeChange } from "./types/tree-ops.ts";
 import { fileKind, timestamp, writeType } from "./namespace.ts";
 import { job, existingOutput, lineageInput } from "./lineage/jobs.ts";
@@ -257,6 +258,11 @@ export const clientCommands = {
    * directory now and to each file when it is processed.
    */
   startDataJob: returning(["treeOp"], { inode, job: dataJob }),
+  /** Restores a path from the old versions in its bucket, in the background, in place or at `to`. */
+  startRestore: returning(
+    ["treeOp"],
+    variantSince(18, { ...restoreRequestFields, to: optional(struct({ parent: inode, name })) }),
+  ),
   /** Stops a tree operation without undoing it. Succeeds if it has already ended. */
   cancelTreeOp: { treeOp: unsigned<TreeOpId>() },
   /** setxattr(2). `create` fails if the attribute exists; `replace` fails if it does not. */

@@ -1,6 +1,6 @@
 /** Commands that the leader proposes itself, for client, worker and UFS events and housekeeping. */
 import type { SessionId, TreeOpId, WritebackOpId } from "../../lib/ids.ts";
-import { fieldSince } from "../../lib/codec/additions.ts";
+import { fieldSince, variantSince } from "../../lib/codec/additions.ts";
 import {
   appended,
   boolean,
@@ -16,6 +16,7 @@ import {
 import { inodeId as inode, workerId, writeId } from "./ids.ts";
 import { skippedLinks } from "./links.ts";
 import { extent } from "./types/layouts.ts";
+import { pastRun } from "./types/restores.ts";
 import { medium, natsServer } from "./types/workers.ts";
 import { login, sessionHold, storedToken, tokenInfo, user } from "./users.ts";
 import { leaseMode, leaseRecall } from "./directory-leases.ts";
@@ -239,6 +240,20 @@ export const leaderCommands = {
      */
     files: appended(filesDone),
   }),
+  /**
+   * Continues a restore with the `run` that follows the key `after`, in the pass for the commit markers
+   * at `level`, or else in the first one. Without `run`, ends that pass. `error` ends the job.
+   */
+  stepRestore: returning(
+    ["inode?"],
+    variantSince(18, {
+      treeOp: unsigned<TreeOpId>(),
+      level: optional(unsigned()),
+      after: optional(name),
+      run: optional(pastRun),
+      error: optional(struct({ code: text, detail: text })),
+    }),
+  ),
   /** Deletes a bounded batch of obsolete extents. */
   clearExtents: returning(["hasMore"], { inode, generation: unsigned() }),
   /**

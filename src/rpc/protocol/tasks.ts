@@ -27,6 +27,7 @@ import { caller } from "./namespace.ts";
 import { fileLayout, ufsObject } from "./types/layouts.ts";
 import { job, jobOwner, lineageOutput } from "./lineage/jobs.ts";
 import { medium } from "./types/workers.ts";
+import { markerPass } from "./types/restores.ts";
 import { mountLayer } from "./types/mounts.ts";
 import { linksToFollow } from "./links.ts";
 import { toDisk } from "./durability.ts";
@@ -380,6 +381,15 @@ export const task = union({
     /** The job's Python environment. */
     prefix: optional(text),
     owner: jobOwner,
+  }),
+  /** See `listPast` of a UFS. */
+  listPast: variantSince(18, {
+    taskId: unsigned(),
+    mount: mountTarget,
+    path: name,
+    asOfMs: unsigned(),
+    after: optional(name),
+    markers: optional(markerPass),
   }),
   /** Asks the UFS for the attributes of rows of a generation. */
   describeRows: variantSince(18, {

@@ -42,6 +42,7 @@ class EncryptingStore extends ObjectStore {
   readonly options;
   readonly properties;
   readonly hasBatchDelete;
+  override readonly history;
   readonly #inner: ObjectStore;
   readonly #hiddenKey: HiddenKey;
 
@@ -53,6 +54,7 @@ class EncryptingStore extends ObjectStore {
     this.options = inner.options;
     this.properties = inner.properties;
     this.hasBatchDelete = inner.hasBatchDelete;
+    this.history = inner.history;
   }
 
   head: ObjectStore["head"] = (...all) => this.#inner.head(...all);

@@ -41,6 +41,7 @@ import type {
   PortableProperties,
   ReadOptions,
   Removal,
+  RestoreOptions,
   RetainOptions,
   StartRequest,
   StatHint,
@@ -50,7 +51,14 @@ import type {
   UnderFileSystem,
   WriteOptions,
 } from "../types.ts";
-import type { KeyOptions, ListOptions, TreeOptions, UfsPage, UfsStat } from "../entries.ts";
+import type {
+  KeyOptions,
+  ListOptions,
+  PastOptions,
+  TreeOptions,
+  UfsPage,
+  UfsStat,
+} from "../entries.ts";
 import { setObjectAttributes } from "./attributes.ts";
 import { type ObjectToRemove, removeDirectories, removeObjects } from "./batch-delete.ts";
 import { confirmDigest, withDigest } from "./digests.ts";
@@ -69,6 +77,7 @@ import { listKeysBelow } from "./key-listing.ts";
 import { listBelow } from "./listing.ts";
 import { type KeyLocation, locateKey } from "./locations.ts";
 import { smallestPartBytes, untimed } from "./parts.ts";
+import { listPast, restoreVersion } from "./past.ts";
 import { findKnown, previousFingerprints, retainHiddenCopy } from "./previous-fingerprints.ts";
 import { fromPortable, type ObjectProperties, toPortable, userMetadataOf } from "./properties.ts";
 import { removeEmpty, removeMarker, removeObject } from "./removal.ts";
@@ -117,6 +126,16 @@ export class ObjectFileSystem implements UnderFileSystem {
     const operation = cannot(this, "list", path);
     const { key } = await this.#locate(path, operation);
     return listKeysBelow(this.#store, key, options, operation);
+  }
+
+  listPast(path: string, options: PastOptions) {
+    return listPast(this.#store, path, options, cannot(this, "list", path));
+  }
+
+  async restore(path: string, options: RestoreOptions) {
+    const operation = cannot(this, "restore", path);
+    componentsOf(path, operation);
+    return restoreVersion(this.#store, path, options, operation);
   }
 
   async stat(path: string, hint?: StatHint, start?: StartRequest): Promise<UfsStat | undefined> {

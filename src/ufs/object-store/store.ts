@@ -59,6 +59,30 @@ export interface PutOptions
 
 export type SnapshotControl = Pick<KeyOptions, "onProgress" | "pace" | "signal" | "untilMs">;
 
+/** The old versions in a bucket. */
+export interface History {
+  /**
+   * Resolves once the view at a time no longer changes.
+   * @throws WeirError `InvalidArgument` without versioning or for a time in the future; `PermissionDenied`
+   */
+  require(asOfMs: number, operation: string): Promise<void>;
+  /** Like `ObjectStore.listSnapshot`, but it assumes that versions can be pinned. */
+  list(range: KeyRange, control: SnapshotControl, operation: string): Promise<ListedPage>;
+  /** Returns the version that one key had at `untilMs`, if any. */
+  versionAt(
+    key: string,
+    control: SnapshotControl,
+    operation: string,
+  ): Promise<ListedObject | undefined>;
+  /** Returns undefined if the version is gone. */
+  head(key: string, versionId: string, operation: string): Promise<Head | undefined>;
+  /**
+   * Describes a version for `ObjectStore.copy`.
+   * @throws WeirError `UfsRejected` if it has expired or is archived
+   */
+  requireCopyable(key: string, versionId: string, operation: string): Promise<Head>;
+}
+
 export type PutCondition = "ifNoneMatch" | "ifMatch";
 
 export abstract class ObjectStore {
@@ -68,6 +92,8 @@ export abstract class ObjectStore {
   abstract readonly properties: PropertyRequests;
   /** Whether a listing and `deleteMany` are cheaper than checking and deleting each object. */
   abstract readonly hasBatchDelete: boolean;
+  /** Absent if Weir cannot use the old versions of this kind of store. */
+  readonly history: History | undefined = undefined;
   protected readonly memory = bucketMemory();
 
   /** Returns undefined if the object does not exist. */

@@ -67,6 +67,7 @@ export class Bucket extends ObjectStore {
   readonly root: string;
   readonly options: BucketOptions;
   readonly properties: BucketProperties;
+  override readonly history: Snapshots;
   protected readonly serverKind: () => ServerKind | undefined;
   readonly #minioVersions: MinioVersions;
   readonly #connection: MultipartUploadsOptions;
@@ -86,7 +87,6 @@ export class Bucket extends ObjectStore {
   readonly #copyFence = new Fence();
   readonly #uploads: MultipartUploads;
   readonly #versioning: Versioning;
-  readonly #snapshots: Snapshots;
 
   constructor(
     options: MultipartUploadsOptions & PropertiesOptions & { readonly asOfMs?: number | undefined },
@@ -106,7 +106,7 @@ export class Bucket extends ObjectStore {
     this.#sdk = options.sdk;
     this.#client = options.client;
     this.#versioning = new Versioning(options);
-    this.#snapshots = new Snapshots(options, this, options.asOfMs);
+    this.history = new Snapshots(options, this, options.asOfMs);
     this.#name = options.bucket;
     this.#nowMs = options.nowMs;
     this.#uploads = new MultipartUploads(options, bucketOptions);
@@ -157,7 +157,8 @@ export class Bucket extends ObjectStore {
     return this.serverKind() === "minio" && this.#minioVersions.mayExist(operation);
   }
 
-  override listSnapshot: Snapshots["list"] = (...all) => this.#snapshots.list(...all);
+  override listSnapshot: Snapshots["listIfPinnable"] = (...all) =>
+    this.history.listIfPinnable(...all);
 
   override async requireListable(key: string, operation: string): Promise<void> {
     if (this.serverKind() === "minio") await this.#minioVersions.requireNoneAt(key, operation);
@@ -324,7 +325,8 @@ export class Bucket extends ObjectStore {
     // source or the target changed.
     const look = async () => {
       const [now, etag] = await Promise.all([
-        this.head(source, operation),
+        // An old version never changes.
+        head.pinnedVersion === undefined ? this.head(source, operation) : head,
         this.#checkedEtag(target, options, operation),
       ]);
       if (now !== undefined && objectFingerprint(now) === objectFingerprint(head)) return etag;
@@ -335,7 +337,7 @@ export class Bucket extends ObjectStore {
       const isMarker = source.endsWith("/") && head.ContentLength === 0;
       if (options.hasParts || !(isMarker || isUsableEtag(head.ETag))) return undefined;
       // The caller has just compared the source, and the request names its ETag.
-      if (source === target) return { etag: fingerprintOf(head.ETag ?? "") };
+      if (isInPlace(source, target, head)) return { etag: fingerprintOf(head.ETag ?? "") };
       const assumed = this.#mayBeCeph ? undefined : await assumedBy(options, this.#copyProbe);
       return assumed ?? { etag: await this.#checkedEtag(target, options, operation) };
     };
@@ -372,15 +374,16 @@ export class Bucket extends ObjectStore {
     given?: ObjectProperties,
     options: CopyOptions = {},
   ): Promise<string | undefined> {
-    if (target !== source) await this.waitForName?.(target, options, operation);
+    const inPlace = isInPlace(source, target, head);
+    if (!inPlace) await this.waitForName?.(target, options, operation);
     const own = given ?? (await this.properties.of({ key: source, head }, operation));
     const properties = { ...own, Metadata: withMtime(head, own.Metadata) };
     const size = head.ContentLength ?? 0;
     const etag = fingerprintOf(head.ETag ?? "");
-    const { partBytes, prefersParts } = planCopy(size, etag, source === target, this.serverKind());
+    const { partBytes, prefersParts } = planCopy(size, etag, inPlace, this.serverKind());
     const to = { Bucket: this.#name, Key: target };
     const from = {
-      CopySource: copySource(this.#name, source),
+      CopySource: copySource(this.#name, source, head.pinnedVersion),
       CopySourceIfMatch: isUsableEtag(etag) ? `"${etag}"` : undefined,
     };
     const guard = (hasParts: boolean) =>
@@ -513,6 +516,11 @@ export class Bucket extends ObjectStore {
       throw s3Error(thrown, operation, signal);
     }
   }
+}
+
+/** Returns whether an object is copied onto itself. An old version of its key is another object. */
+function isInPlace(source: string, target: string, { pinnedVersion }: Head): boolean {
+  return source === target && pinnedVersion === undefined;
 }
 
 /** Returns the state that a request may assume, because the server would reject any other. */

@@ -69,8 +69,9 @@ export function controlled<Input extends object>(input: Input, control: RequestC
 }
 
 /** The value of x-amz-copy-source. */
-export function copySource(bucket: string, key: string): string {
-  return `${bucket}/${key.split("/").map(encodeURIComponent).join("/")}`;
+export function copySource(bucket: string, key: string, versionId?: string): string {
+  const version = versionId === undefined ? "" : `?versionId=${encodeURIComponent(versionId)}`;
+  return `${bucket}/${key.split("/").map(encodeURIComponent).join("/")}${version}`;
 }
 
 export function controlOf(input: object): RequestControl {

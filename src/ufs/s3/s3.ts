@@ -50,7 +50,8 @@ export async function openS3(
   if (storeClock !== undefined) measureClock(client, storeClock);
   if (asOfMs !== undefined && isTrial === true) {
     const connection = { sdk, client, bucket };
-    await requireHistory(connection, s3Bucket, { uri, asOfMs }).catch((thrown: unknown) => {
+    const use = { operation: `Cannot use ${uri}`, asOfMs, user: "an as-of mount" };
+    await requireHistory(connection, s3Bucket, use).catch((thrown: unknown) => {
       s3Bucket.close();
       throw thrown;
     });

@@ -14,6 +14,7 @@ export function mayActFirst(ufs: UnderFileSystem, action: UfsAction): boolean {
   // mkdir must conflict with those, and the marker's own condition does not see them.
   if (action.kind === "mkdir") return action.isExclusive !== true && action.hasMarker !== false;
   if (action.kind === "rename") return action.of === "file" && isCertain(action.targetBase);
+  if (action.kind === "restore") return isCertain(action.base) && action.base.object === undefined;
   if (action.kind !== "persist") return false;
   const { path, base, layout, retainAt } = action;
   if (!isCertain(base)) return false;

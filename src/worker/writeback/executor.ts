@@ -41,6 +41,7 @@ import { setAttributes, setMarker, setProperties } from "./attribute-updates.ts"
 import { createMarker, deleteConditionally, trashConditionally } from "./conditional-writes.ts";
 import { deleteEntry, deleteFiles } from "./deletes.ts";
 import { afterCopy, renameDirectory, renameFile } from "./renames.ts";
+import { restore } from "./restores.ts";
 import { findUpload, persist } from "./uploads.ts";
 
 /**
@@ -112,6 +113,8 @@ export class WritebackExecutor {
     switch (action.kind) {
       case "persist":
         return persist(context, action, actsFirst);
+      case "restore":
+        return restore(context, action, actsFirst);
       case "findUpload":
         return findUpload(context, action);
       case "forgetReplaced":

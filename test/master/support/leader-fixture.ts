@@ -197,6 +197,7 @@ export function obey(task: Task): TaskResult {
     case "sweep":
       return { kind: "swept", taskId, candidates: [], after: undefined };
     case "listTree":
+    case "listPast":
     case "buildIndex":
     case "checkPart":
     case "describeRows":

@@ -10,6 +10,7 @@ from weir.errors import WeirError
 from weir.filesystem import WeirFileSystem
 from weir.lineage import In, Lineage, Out
 from weir.loading import Loaded, load
+from weir.restoring import Restored, restore
 
 __all__ = [
     "Cached",
@@ -19,11 +20,13 @@ __all__ = [
     "Lineage",
     "Loaded",
     "Out",
+    "Restored",
     "WeirError",
     "WeirFileSystem",
     "cached",
     "dataset",
     "load",
+    "restore",
     "wait_cached",
 ]
 

@@ -1,14 +1,9 @@
 """Loads files into the workers' caches ahead of use."""
 
-import time
-from contextlib import suppress
 from dataclasses import dataclass
 
-# In a notebook without widgets, this import warns.
-lazy from tqdm.auto import tqdm
-
 from weir.client import Client
-from weir.errors import WeirError
+from weir.data_jobs import run_data_job
 from weir.paths import StrPath, namespace_path
 
 
@@ -42,28 +37,5 @@ def load(
     client = client or Client()
     path = namespace_path(path, client)
     options = {"pattern": pattern, "replicas": replicas, "bytesPerSecond": bytes_per_second}
-    body = {"kind": "load", "path": path} | {k: v for k, v in options.items() if v is not None}
-    job = client.request("POST", "/data-jobs", json=body)
-    route = f"/data-jobs/{job['id']}"
-    try:
-        with tqdm(desc=path, unit="B", unit_scale=True, disable=not progress) as bar:
-            while True:
-                is_done = job["state"] == "done"
-                bar.total = job["processedBytes"] if is_done else job.get("totalBytes")
-                bar.set_postfix(files=str(job["done"]), refresh=False)
-                bar.update(job["processedBytes"] - bar.n)
-                if job["state"] != "running":
-                    break
-                time.sleep(0.2)
-                job = client.request("GET", route)
-    except KeyboardInterrupt:
-        with suppress(WeirError):
-            client.request("POST", f"{route}/cancel", idempotent=True)
-        raise
-    if job["state"] == "cancelled":
-        raise WeirError("Cancelled", f'Cannot load "{path}": data job {job["id"]} was cancelled')
-    if job["failed"] > 0:
-        details = "".join(f'\n"{each["path"]}": {each["detail"]}' for each in job["failures"])
-        message = f'Cannot load {job["failed"]} of {job["matched"]} files in "{path}"{details}'
-        raise WeirError(job["failures"][0]["code"], message)
+    job = run_data_job(client, {"kind": "load", "path": path} | options, progress=progress)
     return Loaded(job["done"], job["processedBytes"], job["movedBytes"])

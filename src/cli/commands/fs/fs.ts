@@ -39,6 +39,7 @@ import { registerMounts } from "../mounts/mounts.ts";
 import { registerMkdirMvRm } from "./mkdir-mv-rm.ts";
 import { registerLinksAndDevices } from "./ln-mknod.ts";
 import { registerOwners } from "./owners.ts";
+import { registerRestore } from "./restore.ts";
 import { registerSync } from "../mounts/sync.ts";
 import {
   getFile,
@@ -67,6 +68,7 @@ export function registerFs(program: Command, context: CliContext): void {
   registerReading(command, context);
   registerWriting(command, context);
   registerMkdirMvRm(command, context);
+  registerRestore(command, context);
   registerFiles(command, context);
   registerLinksAndDevices(command, context);
   fs.commandsGroup("Owners, permissions and attributes:");

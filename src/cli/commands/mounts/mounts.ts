@@ -3,7 +3,6 @@ import { type Command, InvalidArgumentError, Option } from "commander";
 import type { Mount } from "../../../api/schemas/mounts.ts";
 import { mountOf } from "../../../api/storage.ts";
 import type { MountChanges } from "../../../client/admin/mount-options.ts";
-import { expectedTime, parseTimeMs } from "../../../lib/as-of.ts";
 import { partsOf, toWeirError, WeirError } from "../../../lib/errors.ts";
 import type { Problem } from "../../../rpc/protocol/problems.ts";
 import { withPaths } from "../../attempt.ts";
@@ -11,6 +10,7 @@ import { type CliContext, type CommonOptions, withClient, type AddCommand } from
 import { defaultOwnerLines } from "./default-owner.ts";
 import { registerSavings } from "./savings.ts";
 import { printResult, countOf, table } from "../../format/output.ts";
+import { parseTime } from "../../format/units.ts";
 import { parsePath } from "../../paths.ts";
 import { layerChangesFrom, layersFrom, splitOptions, type LayerChangeFlags } from "./layers.ts";
 import { hubOptions } from "./hub-options.ts";
@@ -361,12 +361,6 @@ function withUfsOptions(command: Command): Command {
       "--option-file <file>",
       "Read key=value options from a file, which hides secrets from ps",
     );
-}
-
-function parseTime(text: string): Date {
-  const timeMs = parseTimeMs(text, Date.now());
-  if (timeMs === undefined) throw new InvalidArgumentError(`expected ${expectedTime}`);
-  return new Date(timeMs);
 }
 
 function collectNames(name: string, before: readonly string[] = []): readonly string[] {

@@ -1,6 +1,7 @@
 /** Formats the status of data jobs, and of migration policy runs. */
 import type { Timestamp } from "../../../rpc/protocol/namespace.ts";
 import type { TreeOpInfo } from "../../../rpc/protocol/types/tree-ops.ts";
+import { emptyReport, type RestoreJob } from "../../../rpc/protocol/types/restores.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { durationText } from "../../../lib/units.ts";
 import { countOf, countText, joinParts, linesText } from "../../format/output.ts";
@@ -23,7 +24,11 @@ type Progress = Pick<
 >;
 
 export function timeText({ sec }: Timestamp): string {
-  return new Date(sec * 1000).toISOString().replace(".000", "");
+  return timeTextOfMs(sec * 1000);
+}
+
+function timeTextOfMs(timeMs: number): string {
+  return new Date(timeMs).toISOString().replace(".000", "");
 }
 
 /** Describes an operation in a few words. */
@@ -34,6 +39,8 @@ export function workText({ work }: TreeOpInfo): string {
     const job = replicas === undefined ? what : `${what} to ${countOf(replicas, "worker")}`;
     return pattern === undefined ? job : `${job}: ${showPath(pattern)}`;
   }
+  if (work.kind === "restore")
+    return `restore ${work.job.isDryRun ? "dry run " : ""}as of ${timeTextOfMs(work.job.asOfMs)}`;
   if (work.kind === "remove") return "remove";
   if (work.kind === "defaults") return "default owner and modes";
   const { mode, uid, gid } = work.change;
@@ -54,6 +61,7 @@ const movedWords = {
 type LiveProgress = Pick<
   TreeOpInfo,
   | "work"
+  | "restored"
   | "openDirectories"
   | "pendingFiles"
   | "movedBytes"
@@ -81,6 +89,7 @@ function doneTexts(progress: Progress & Partial<LiveProgress>): readonly string[
   // progress, so omit it.
   if (work?.kind === "change" || work?.kind === "remove" || work?.kind === "defaults")
     return [`${countText(done)} done`];
+  if (work?.kind === "restore") return restoredTexts(progress, work.job);
   const scannedText = `${countOf(scanned, "entry", "entries")} scanned`;
   if (work?.kind === "data") {
     const all = totalBytes === undefined ? "" : ` of ${bytesText(totalBytes)}`;
@@ -100,14 +109,43 @@ function doneTexts(progress: Progress & Partial<LiveProgress>): readonly string[
   return [scannedText, found, `${countText(done)} done (${bytesText(movedBytes)})`];
 }
 
+function restoredTexts(progress: Progress & Partial<LiveProgress>, job: RestoreJob): string[] {
+  const { matched, matchedBytes, done, movedBytes = 0, restored = emptyReport } = progress;
+  const [files, bytes] = job.isDryRun ? [matched, matchedBytes] : [done, movedBytes];
+  const directories = countOf(restored.directories, "directory", "directories");
+  const outcome = job.isDryRun ? "would be restored" : "restored";
+  return [
+    `${countOf(files, "file")} (${bytesText(bytes)}) and ${directories} ${outcome}`,
+    ...(restored.unchanged > 0 ? [`${countText(restored.unchanged)} unchanged`] : []),
+    ...(restored.skipped > 0 ? [`${countText(restored.skipped)} skipped`] : []),
+  ];
+}
+
+/** Formats the result of a restore. It names the time in UTC, so that a wrong zone shows. */
+export function restoreText(info: TreeOpInfo, job: RestoreJob): string {
+  const { skips, skipped, privateDirectories } = info.restored ?? emptyReport;
+  const closed = countOf(privateDirectories, "directory", "directories");
+  const lines = [
+    ...skips.map(
+      ({ path, reason }) => `  skipped: ${quoteName(showPath(path))}: ${toApiMessage(reason)}`,
+    ),
+    ...(skipped > skips.length ? [`  … and ${countText(skipped - skips.length)} more`] : []),
+    ...(privateDirectories > 0
+      ? [`  mode 0700 for ${closed} whose rights the bucket has not kept, or were another user's`]
+      : []),
+  ];
+  const details = detailsText(info, { isDryRun: job.isDryRun, verb: "restore" });
+  return `As of ${timeTextOfMs(job.asOfMs)}: ${progressText(info)}\n${details}${linesText(lines)}`;
+}
+
 /** Formats the first matching files and the first failures, one per line. */
 export function detailsText(
   { failures, failed, samples, matched, skippedLinks }: Progress,
-  { isDryRun }: { readonly isDryRun: boolean },
+  { isDryRun, verb = "migrate" }: { readonly isDryRun: boolean; readonly verb?: string },
 ): string {
   const lines = [
     ...samples.map(
-      (path) => `  ${isDryRun ? "would migrate" : "found"}: ${quoteName(showPath(path))}`,
+      (path) => `  ${isDryRun ? `would ${verb}` : "found"}: ${quoteName(showPath(path))}`,
     ),
     ...(samples.length > 0 && matched > samples.length
       ? [`  … and ${countText(matched - samples.length)} more`]

@@ -1,6 +1,6 @@
 /** `weir data-jobs`: manages the work on files and trees that the masters do in the background. */
 import type { Command } from "commander";
-import { dataJobOf } from "../../../api/policies.ts";
+import { dataJobOf, isDryRun } from "../../../api/policies.ts";
 import type { WeirClient } from "../../../client/client.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import type { TreeOpId } from "../../../lib/ids.ts";
@@ -24,7 +24,7 @@ import {
   table,
 } from "../../format/output.ts";
 import { showPath } from "../../paths.ts";
-import { detailsText, progressText, timeText, workText } from "./data-job-text.ts";
+import { detailsText, progressText, restoreText, timeText, workText } from "./data-job-text.ts";
 import { type Progress, type Task, withProgress } from "../../progress/progress.ts";
 import { explainingWriteback, walkingTask, removingTask } from "../../progress/tasks.ts";
 
@@ -110,12 +110,11 @@ export async function followTreeOp(
   const current = await withProgress(context, output, taskOf(client, started), (progress) =>
     untilFinished(client, started, progress, context.interruption()),
   );
-  if (current.failed > 0) context.setExitCode(1);
-  const isDryRun = current.work.kind === "migrate" && current.work.isDryRun;
-  printResult(
-    output,
-    dataJobOf(current),
-    () => `${progressText(current)}\n${detailsText(current, { isDryRun })}`,
+  if (current.failed > 0 || (current.restored?.skipped ?? 0) > 0) context.setExitCode(1);
+  printResult(output, dataJobOf(current), () =>
+    current.work.kind === "restore"
+      ? restoreText(current, current.work.job)
+      : `${progressText(current)}\n${detailsText(current, { isDryRun: isDryRun(current.work) })}`,
   );
 }
 
@@ -159,6 +158,8 @@ function taskOf(client: WeirClient, { work, path }: TreeOpInfo): Task {
     return { label: labels[what], unit: "bytes", ...(what === "persist" && { poll }) };
   }
   if (work.kind === "migrate" && !work.isDryRun) return { label: "Migrating", unit: "bytes", poll };
+  if (work.kind === "restore")
+    return { label: work.job.isDryRun ? "Scanning" : "Restoring", unit: "entries", poll };
   if (path === undefined) return { label: "Waiting", unit: "entries" };
   if (work.kind === "remove") return removingTask(client, path);
   return walkingTask(work.kind === "change" ? "Changing" : "Scanning", client, path);
@@ -169,6 +170,7 @@ function report(operation: TreeOpInfo, progress: Progress): void {
   const detail = joinParts([countOf(done, "file"), failed > 0 && `${countText(failed)} failed`]);
   if (work.kind === "change") progress.update({ done: done + failed });
   else if (work.kind === "defaults") progress.update({ done: scanned });
+  else if (work.kind === "restore") progress.update({ done: scanned, detail });
   else if (work.kind === "data")
     progress.update({ done: matchedBytes, total: totalBytes, leftMs, detail });
   else if (work.kind === "migrate")

@@ -1,9 +1,17 @@
 /** Routes that start, watch and cancel background operations on files and trees. */
+import type { WeirClient } from "../../../client/client.ts";
+import { WeirError } from "../../../lib/errors.ts";
 import type { TreeOpId } from "../../../lib/ids.ts";
+import type { TreeOpInfo } from "../../../rpc/protocol/types/tree-ops.ts";
 import { dataJobOf } from "../../../api/policies.ts";
 import type { Api } from "../api.ts";
 import { fromApiPath } from "../../../api/paths.ts";
-import { dataJob, dataJobList, newDataJob } from "../../../api/schemas/data-jobs.ts";
+import {
+  dataJob,
+  dataJobList,
+  type NewDataJob,
+  newDataJob,
+} from "../../../api/schemas/data-jobs.ts";
 import { idParams } from "../../../api/schemas/fields.ts";
 import { describeIn } from "./describe.ts";
 
@@ -20,20 +28,11 @@ export function dataJobRoutes(api: Api): void {
 
   api.post(
     "/data-jobs",
-    describe("startDataJob", "Load, free, persist or replicate a file or tree", {
+    describe("startDataJob", "Load, free, persist, replicate or restore a file or tree", {
       body: newDataJob,
       response: { 201: dataJob },
     }),
-    async ({ client, body: { kind, path, pattern, replicas, bytesPerSecond } }, reply) => {
-      const job = {
-        what: kind,
-        pattern: pattern && fromApiPath(pattern),
-        replicas,
-        bytesPerSecond,
-      };
-      const started = await client.treeOps.startDataJob(fromApiPath(path), job);
-      return reply.code(201).send(dataJobOf(started));
-    },
+    async ({ client, body }, reply) => reply.code(201).send(dataJobOf(await start(client, body))),
   );
 
   api.get(
@@ -50,4 +49,21 @@ export function dataJobRoutes(api: Api): void {
       return dataJobOf(await client.treeOps.get(params.id as TreeOpId));
     },
   );
+}
+
+function start({ treeOps }: WeirClient, body: NewDataJob): Promise<TreeOpInfo> {
+  const { kind, pattern, replicas, bytesPerSecond, asOfMs, to, dryRun } = body;
+  const path = fromApiPath(body.path);
+  const refusal = (reason: string) =>
+    new WeirError("InvalidArgument", `Cannot ${kind} "${path}": ${reason}`);
+  if (kind !== "restore") {
+    if ((asOfMs ?? to ?? dryRun) !== undefined)
+      throw refusal("asOfMs, to and dryRun apply only to a restore");
+    const job = { what: kind, pattern: pattern && fromApiPath(pattern), replicas, bytesPerSecond };
+    return treeOps.startDataJob(path, job);
+  }
+  if (asOfMs === undefined) throw refusal("asOfMs is missing");
+  if ((pattern ?? replicas ?? bytesPerSecond) !== undefined)
+    throw refusal("pattern, replicas and bytesPerSecond do not apply to a restore");
+  return treeOps.startRestore(path, { asOf: new Date(asOfMs), to: to && fromApiPath(to), dryRun });
 }

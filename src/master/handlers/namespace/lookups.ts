@@ -432,17 +432,18 @@ export function serveNamespace(server: MasterServer, parts: MasterParts): void {
     const page = await treeOpsPage(metastore);
     const shown =
       caller === "superuser" ? page : page.filter(({ op }) => uidOf(op.caller) === caller.uid);
-    return {
-      appliedIndex: readAtIndex,
-      treeOps: shown.map(({ id, op }) => {
-        const info = treeOpInfoOf(metastore, id, op);
-        // Omit the path if the tree has since been moved into a directory that the caller cannot
-        // access.
-        return caller !== "superuser" && isHidden(metastore, caller, op.root)
-          ? { ...info, path: undefined }
-          : info;
-      }),
-    };
+    const infos = shown.map(({ id, op }) => {
+      const info = treeOpInfoOf(metastore, id, op);
+      // Omit the path if the tree has since been moved into a directory that the caller cannot
+      // access.
+      return caller !== "superuser" && isHidden(metastore, caller, op.root)
+        ? { ...info, path: undefined }
+        : info;
+    });
+    const { treeOps = [], restores } = Object.groupBy(infos, ({ work }) =>
+      work.kind === "restore" ? "restores" : "treeOps",
+    );
+    return { appliedIndex: readAtIndex, treeOps, restores };
   });
 
   server.handle(masterApi.dataPolicies, async ({ caller }, { signal }) => {

@@ -126,6 +126,9 @@ export function stepTreeOp(
   if (treeOp === undefined) refuse("NotFound", `no data job ${id} is known`);
   const { work } = treeOp;
   if (work.kind === "remove") return stepRemoval(context, command, treeOp, work);
+  // A cancelled restore ends like any other operation, by giving up its root.
+  if (work.kind === "restore" && treeOp.state === "running")
+    refuse("InvalidArgument", `data job ${id} is a restore`);
   const key = treeDirectoryKey(id, directory);
   const cursor = context.state.read(treeDirectory, key);
   const isDataStep = work.kind === "data" && command.error === undefined;
@@ -142,7 +145,7 @@ export function stepTreeOp(
   }
   const progress = new TreeProgress(context, id, treeOp);
   const outcome =
-    treeOp.state === "running" && !isCutShort(context.state, treeOp)
+    work.kind !== "restore" && treeOp.state === "running" && !isCutShort(context.state, treeOp)
       ? applyStep(context, command, { ...treeOp, work }, progress)
       : "isGone";
   if (outcome === "all" && last && isDataStep && !isFilePhase) {
@@ -171,7 +174,7 @@ type StepOutcome = "all" | "isGone" | { readonly upTo: string };
 function applyStep(
   context: Context,
   { treeOp, directory, names, scanned, error, files }: CommandOf<"stepTreeOp">,
-  { work, caller }: TreeOp & { readonly work: Exclude<TreeWork, { kind: "remove" }> },
+  { work, caller }: TreeOp & { readonly work: Exclude<TreeWork, { kind: "remove" | "restore" }> },
   progress: TreeProgress,
 ): StepOutcome {
   const found = inodeOf(context.state, directory);

@@ -12,9 +12,14 @@ import { clockOf, inodeUsageOf, pathOf } from "../core/queries.ts";
 export function treeOpInfoOf(reader: PointReader, id: TreeOpId, treeOp: TreeOp): TreeOpInfo {
   const { root, ...shown } = treeOp;
   const top = pathOf(reader, root);
-  const below = treeOp.work.kind === "data" ? treeOp.work.job.below : undefined;
-  const path = top === undefined || below === undefined ? top : `${top}/${below}`;
+  const below = pathBelowRoot(treeOp);
+  const path = top === undefined || !below ? top : `${top === "/" ? "" : top}/${below}`;
   return { id, path, ...shown, ...estimateOf(reader, treeOp) };
+}
+
+function pathBelowRoot({ work }: TreeOp): string | undefined {
+  if (work.kind === "restore") return work.job.to ?? work.job.below;
+  return work.kind === "data" ? work.job.below : undefined;
 }
 
 type Estimate = Pick<TreeOpInfo, "leftMs" | "totalBytes" | "totalFiles">;
@@ -23,7 +28,8 @@ type Estimate = Pick<TreeOpInfo, "leftMs" | "totalBytes" | "totalFiles">;
 function estimateOf(reader: PointReader, treeOp: TreeOp): Estimate {
   const { work, state, startedAt } = treeOp;
   if (work.kind === "change" || work.kind === "defaults" || state === "done") return {};
-  if (state === "cancelled" && work.kind !== "data") return {};
+  // Only the end of a restore's listing tells how much the bucket had.
+  if (work.kind === "restore" || (state === "cancelled" && work.kind !== "data")) return {};
   const { part, ...totals } = (work.kind === "data" ? partOfJob : partOfMigration)(reader, treeOp);
   const { totalBytes = Infinity, totalFiles = Infinity } = totals;
   // The targets of symbolic links are not in the totals of a tree.

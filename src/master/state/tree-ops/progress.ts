@@ -193,14 +193,19 @@ export class TreeProgress {
 
   /** Counts a file that was selected for migration. */
   match(inode: InodeId, sizeBytes: number): void {
-    this.#now.matched++;
-    this.#now.matchedBytes = saturatingAdd(this.#now.matchedBytes, sizeBytes);
-    if (this.#now.samples.length < shownPaths) {
-      this.#now.samples = [...this.#now.samples, pathOf(this.#context.state, inode) ?? ""];
-    }
+    const isShown = this.#now.samples.length < shownPaths;
+    this.matchAt(isShown ? (pathOf(this.#context.state, inode) ?? "") : undefined, sizeBytes);
   }
 
-  /** Counts a completed migration. */
+  /** Counts a selected file, and keeps its path, if given, as one of `maxSamples` examples. */
+  matchAt(path: string | undefined, sizeBytes: number, maxSamples = shownPaths): void {
+    this.#now.matched++;
+    this.#now.matchedBytes = saturatingAdd(this.#now.matchedBytes, sizeBytes);
+    if (path !== undefined && this.#now.samples.length < maxSamples)
+      this.#now.samples = [...this.#now.samples, path];
+  }
+
+  /** Counts a migrated or restored file. */
   arrive(sizeBytes: number): void {
     this.done++;
     this.#now.movedBytes = saturatingAdd(this.#now.movedBytes ?? 0, sizeBytes);
@@ -233,9 +238,13 @@ export class TreeProgress {
   }
 
   fail(inode: InodeId, code: string, detail: string): void {
+    const isShown = this.#now.failures.length < shownPaths;
+    this.failAt((isShown && pathOf(this.#context.state, inode)) || "", code, detail);
+  }
+
+  failAt(path: string, code: string, detail: string): void {
     this.#now.failed++;
     if (this.#now.failures.length >= shownPaths) return;
-    const path = pathOf(this.#context.state, inode) ?? "";
     this.#now.failures = [
       ...this.#now.failures,
       { path, code, detail: detail.slice(0, longestDetail) },
@@ -261,7 +270,8 @@ export class TreeProgress {
    * Stores the progress. If the operation has just finished and a data policy started it, also
    * records the result in that policy.
    */
-  put(): void {
+  put(restore?: Pick<TreeOp, "restored" | "restoreCursor">): void {
+    Object.assign(this.#now, restore);
     const before = this.#before;
     const { openDirectories, pendingFiles, done, scanned } = this;
     const left = openDirectories + pendingFiles;

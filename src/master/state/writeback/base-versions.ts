@@ -221,7 +221,8 @@ export function advanceBase(
   const link = sourceNameOf(op);
   const base = baseOf(context.state, link);
   if (action.kind === "delete" || action.kind === "rename") dropBase(context, link);
-  if (skipped || action.kind === "delete" || op.isOutdated === true) return;
+  if (skipped || action.kind === "delete" || action.kind === "restore" || op.isOutdated === true)
+    return;
   // This upload writes the object, an outside program overwrites it, and a client that has seen that
   // replaces the file, all before the upload's result is applied. The client's change is entitled to
   // replace the outside object, so the observation must outlive this result.

@@ -19,7 +19,7 @@ const conditionalWrite = struct({
   op: unsigned<WritebackOpId>(),
   parent: inodeId,
   name,
-  /** The unnamed file that records the outcome. For an upload, it also has the new content. */
+  /** The unnamed file that records the outcome. For an upload, it also has the new content. 0 for a restore. */
   file: inodeId,
   /** The file to replace or remove. */
   old: optional(inodeId),
@@ -38,6 +38,23 @@ export const conditionalWrites = list(conditionalWrite);
 
 export function conditionalWritesOf(reader: PointReader): readonly ConditionalWrite[] {
   return reader.read(conditionalWrites, conditionalWritesKey) ?? [];
+}
+
+/** Maximum conditional writes in flight. Every client command searches their list. */
+export const maxConditionalWrites = 1024;
+/** Restores stop earlier, and leave the rest to clients that wait. */
+export const maxRestoredAtOnce = maxConditionalWrites / 2;
+
+export function addReservation({ state }: Context, write: ConditionalWrite): void {
+  state.write(conditionalWrites, conditionalWritesKey, [...conditionalWritesOf(state), write]);
+}
+
+/** Removes and returns the reservation of an operation. */
+export function takeReservation({ state }: Context, op: WritebackOpId): ConditionalWrite {
+  const writes = conditionalWritesOf(state);
+  const others = writes.filter((each) => each.op !== op);
+  state.write(conditionalWrites, conditionalWritesKey, others);
+  return writes.find((each) => each.op === op)!;
 }
 
 export function isReserved(reader: PointReader, { parent, name }: Link): boolean {

@@ -62,6 +62,8 @@ function hasSuccessor(reader: PointReader, { id, action }: WritebackOp): boolean
  */
 export function isSuperseded(reader: PointReader, op: WritebackOp): boolean {
   const { action } = op;
+  if (action.kind === "restore" && treeOpOf(reader, action.treeOp)?.state === "cancelled")
+    return true;
   if (op.isConditional === true) return op.isOutdated === true;
   if (op.failed?.keepsPlace === true && op.forVersion !== undefined)
     return hasSuccessor(reader, op);

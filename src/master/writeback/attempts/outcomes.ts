@@ -3,7 +3,7 @@
  * decides what follows a failure.
  */
 import { sleepOn } from "../../../lib/clock.ts";
-import { hasCode, toWeirError, WeirError } from "../../../lib/errors.ts";
+import { hasCode, innermostReason, toWeirError, WeirError } from "../../../lib/errors.ts";
 import type { InodeId, LineageId, MountId } from "../../../lib/ids.ts";
 import type { Command } from "../../../rpc/protocol/commands.ts";
 import { refusedNameCodes } from "../../../rpc/protocol/conflicts.ts";
@@ -106,8 +106,12 @@ export class AttemptOutcomes {
     if (error.code !== "Cancelled" || pending.backoffs === 0) pending.backoffs++;
     const untilMs = clock.monotonicMs() + backoffMs(policies.background, pending.backoffs - 1);
     pending.pause = { reason: "backoff", untilMs };
-    if (op.isConditional === true && attempts >= conditionalAttempts) {
-      this.commit([pending], [done(op, { error: error.message })]).then(
+    // No client waits for the copy of a restore, so that outlasts an outage or a failover.
+    const isRestore = op.action.kind === "restore";
+    const isPassing = failure === "outage" || failure === "throttled" || error.code === "Cancelled";
+    if (op.isConditional === true && attempts >= conditionalAttempts && !(isRestore && isPassing)) {
+      const message = isRestore ? innermostReason(error.message) : error.message;
+      this.commit([pending], [done(op, { error: message })]).then(
         () => this.resync(op),
         () => this.stop(pending),
       );

@@ -71,7 +71,8 @@ export class QueueLoader {
         (previous.action.kind === "setAttributes" && !writeback.get(previous.id)!.isBatchable));
     writeback.put(op, pause, isBusy && !isSavedAgain && isSmall(reader, op));
     if (previous?.markerDepth !== undefined) writeback.recheck(previous.id);
-    if (op.isConditional !== true) return;
+    // A restore has many copies, and must not crowd out the writes whose clients wait.
+    if (op.isConditional !== true || op.action.kind === "restore") return;
     this.#scheduler.expedite(op);
     const leftMs = (op.queuedMs ?? 0) + conditionalWaitMs - clusterTimeMs();
     if (op.markerDepth !== undefined) deadlines.set(op.id, clock.monotonicMs() + leftMs);

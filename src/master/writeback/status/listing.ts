@@ -206,7 +206,8 @@ function entriesOf(
       op: id,
       mountId: mount.id,
       mount: root,
-      kind: action.kind,
+      // For the path, the copy of a restore is an upload.
+      kind: action.kind === "restore" ? "persist" : action.kind,
       path,
       to,
       state: failed !== undefined ? "failed" : isInFlight ? "inFlight" : "waiting",

@@ -1,6 +1,5 @@
 /** The master's RPC methods for directory trees: usage, caching, policies and problems. */
-import { openWord } from "../../../lib/codec/additions.ts";
-import { fieldSince } from "../../../lib/codec/additions.ts";
+import { fieldSince, openWord } from "../../../lib/codec/additions.ts";
 import type { WorkerId } from "../../../lib/ids.ts";
 import {
   appended,
@@ -38,7 +37,12 @@ export const pathMethods = {
   treeOps: method(
     "treeOps",
     struct({ caller: optionalCaller }),
-    struct({ appliedIndex, treeOps: list(treeOpInfo) }),
+    struct({
+      appliedIndex,
+      treeOps: list(treeOpInfo),
+      /** Apart from the others, because a client of format 17 cannot decode them. */
+      restores: fieldSince(18, list(treeOpInfo)),
+    }),
   ),
   /** Lists the data policies, each with the outcome of its latest run. Superuser only. */
   dataPolicies: method(

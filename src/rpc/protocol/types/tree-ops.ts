@@ -1,5 +1,5 @@
 /** Wire types of tree operations: recursive changes, migrations, data jobs and data policies. */
-import { fieldSince } from "../../../lib/codec/additions.ts";
+import { fieldSince, variantSince } from "../../../lib/codec/additions.ts";
 import type { DataPolicyId, TreeOpId } from "../../../lib/ids.ts";
 import {
   appended,
@@ -19,6 +19,7 @@ import { inodeId } from "../ids.ts";
 import { skippedLinks } from "../links.ts";
 import { indexRange } from "../data-sets.ts";
 import { timestamp, actor } from "../namespace.ts";
+import { restoreJob, restoreReport } from "./restores.ts";
 
 /** A recursive chmod or chown. Absent fields are left unchanged. */
 export const treeChange = struct({
@@ -93,6 +94,8 @@ export const treeWork = union({
   remove: { parent: inodeId, name },
   /** Gives a mount's changed default owner and modes to the known entries that store none. */
   defaults: {},
+  /** Brings back a file or tree from the old versions in its bucket. */
+  restore: variantSince(18, { job: restoreJob }),
 });
 export type TreeWork = Infer<typeof treeWork>;
 
@@ -129,7 +132,7 @@ export const treeOpInfo = struct({
   startedAt: timestamp,
   /** Directories that are known and not finished yet. */
   openDirectories: unsigned(),
-  /** Files that are being migrated between layers. */
+  /** Files that are being migrated between layers, or restored. */
   pendingFiles: unsigned(),
   ...treeProgress,
   movedBytes,
@@ -140,6 +143,7 @@ export const treeOpInfo = struct({
   skippedLinks: fieldSince(18, skippedLinks),
   /** Likewise for `matched`. A data job counts a file there only once it has finished it. */
   totalFiles: fieldSince(18, unsigned()),
+  restored: fieldSince(18, restoreReport),
 });
 export type TreeOpInfo = Infer<typeof treeOpInfo>;
 

@@ -29,6 +29,7 @@ import { clientProperties } from "../../../lib/object-properties.ts";
 import { bucketVersion } from "../lineage/bucket-versions.ts";
 import { indexedFields, storedEntry } from "../data-sets.ts";
 import { ctimeRecord } from "../../../lib/own-ctimes.ts";
+import { pastRun } from "../types/restores.ts";
 import { batchOutcome } from "./ufs-actions.ts";
 import { byteRange } from "../tasks.ts";
 import { jobIo } from "../lineage/job-io.ts";
@@ -226,6 +227,8 @@ export const taskResult = union({
   }),
   /** One error code per object of `checkVersions`; absent if it is readable. */
   versionsChecked: { taskId: unsigned(), errors: list(optional(text)) },
+  /** See `PastPage` in ufs/entries.ts. */
+  pastListed: variantSince(18, { taskId: unsigned(), runs: list(pastRun), after: optional(name) }),
   rowsDescribed: variantSince(18, {
     taskId: unsigned(),
     entries: list(optional(storedEntry)),

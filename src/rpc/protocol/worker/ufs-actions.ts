@@ -1,5 +1,5 @@
 /** The changes that write-back tasks apply to a UFS. */
-import { fieldSince } from "../../../lib/codec/additions.ts";
+import { fieldSince, variantSince } from "../../../lib/codec/additions.ts";
 import type { WritebackOpId } from "../../../lib/ids.ts";
 import {
   appended,
@@ -17,6 +17,7 @@ import {
 import { rights, rightsPatch } from "../acls.ts";
 import { baseVersion, knownDirectory, objectVersion, ufsObstacle } from "../conflicts.ts";
 import { fileLayout } from "../types/layouts.ts";
+import { pastFile } from "../types/restores.ts";
 import { timestamp } from "../namespace.ts";
 import { clientProperties } from "../../../lib/object-properties.ts";
 
@@ -150,6 +151,8 @@ export const ufsAction = union({
     /** Also creates or deletes a directory's marker in an object store. */
     hasMarker: appended(boolean),
   },
+  /** Copies an old version to `path` inside the bucket, and gives it the rights of `file`. */
+  restore: variantSince(18, { path: name, file: pastFile, base: baseVersion }),
   /** Batched `delete`, with one operation per file. The task's `op` is that of the first file. */
   deleteFiles: {
     files: list(

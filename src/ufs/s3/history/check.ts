@@ -1,7 +1,7 @@
-/** Checks that a bucket's old versions can be used, before a data set relies on them. */
+/** Checks that a bucket's old versions can be used, before a data set or a restore relies on them. */
 import { sleep } from "../../../lib/clock.ts";
 import { hasCode, WeirError } from "../../../lib/errors.ts";
-import { httpStatusOf, mountRefusal } from "../../errors.ts";
+import { httpStatusOf } from "../../errors.ts";
 import { below } from "../../object-store/keys.ts";
 import type { Connection } from "../requests.ts";
 import { listVersions, versioningOf, type VersionPage, type VersionRange } from "./versions.ts";
@@ -23,6 +23,13 @@ export interface VersionedBucket {
   head(key: string, operation: string, control: undefined, version?: string): Promise<unknown>;
 }
 
+interface HistoryUse {
+  readonly operation: string;
+  readonly asOfMs: number;
+  /** The subject of "… needs the permission". */
+  readonly user: string;
+}
+
 /**
  * Resolves once the view no longer changes, which takes up to 4 s for the present.
  * @throws WeirError `InvalidArgument` without versioning or for a time in the future;
@@ -31,14 +38,16 @@ export interface VersionedBucket {
 export async function requireHistory(
   connection: Connection,
   bucket: VersionedBucket,
-  { uri, asOfMs }: { readonly uri: string; readonly asOfMs: number },
+  { operation, asOfMs, user }: HistoryUse,
 ): Promise<void> {
-  const [operation, refuse] = [`Cannot use ${uri}`, mountRefusal(uri)];
+  const refuse = (reason: string) => new WeirError("InvalidArgument", `${operation}: ${reason}`);
   const { status, nowMs } = await versioningOf(connection, operation).catch(
-    needs("s3:GetBucketVersioning"),
+    needs("s3:GetBucketVersioning", user),
   );
   if (status === undefined)
-    throw refuse("the bucket has no versioning, so it keeps no past; enable it for later mounts");
+    throw refuse(
+      "the bucket has no versioning, so it keeps no past; enable versioning on it, which covers later changes",
+    );
   // A write would replace the version "null", and an older version would take its place in the view.
   if (status !== "Enabled")
     throw refuse("the bucket's versioning is suspended, so its past can change; enable it again");
@@ -46,7 +55,7 @@ export async function requireHistory(
     const [asOf, now] = [asOfMs, nowMs].map((ms) => new Date(ms).toISOString());
     throw refuse(`${asOf} is in the future; the store's clock shows ${now}`);
   }
-  await requireReadableVersions(connection, bucket, operation);
+  await requireReadableVersions(connection, bucket, operation, user);
   if (asOfMs + settleMs > nowMs) await sleep(asOfMs + settleMs - nowMs);
 }
 
@@ -70,12 +79,15 @@ async function requireReadableVersions(
   connection: Connection,
   bucket: VersionedBucket,
   operation: string,
+  user = "a data set",
 ) {
   const range = { prefix: below(bucket.root), limit: testedVersions };
   let page: VersionPage | undefined;
   do {
     const next: VersionRange = { ...range, after: page?.next };
-    page = await listVersions(connection, next, operation).catch(needs("s3:ListBucketVersions"));
+    page = await listVersions(connection, next, operation).catch(
+      needs("s3:ListBucketVersions", user),
+    );
   } while (page.versions.length === 0 && page.isTruncated);
   const { versions } = page;
   const heads = versions
@@ -85,7 +97,7 @@ async function requireReadableVersions(
     each.status === "rejected" && isForbidden(each.reason) ? [each.reason] : [],
   );
   if (refusals.length > 0 && refusals.length === heads.length)
-    needs("s3:GetObjectVersion")(refusals[0]);
+    needs("s3:GetObjectVersion", user)(refusals[0]);
 }
 
 /** Wrong keys and a wrong clock have the status 403 too, but other names. */
@@ -95,10 +107,10 @@ function isForbidden(thrown: unknown): thrown is WeirError {
 }
 
 /** Returns a rejection handler that names the permission for a forbidden request. */
-function needs(permission: string) {
+function needs(permission: string, user: string) {
   return (thrown: unknown): never => {
     if (!isForbidden(thrown)) throw thrown;
-    const hint = `an as-of mount needs the permission ${permission}`;
+    const hint = `${user} needs the permission ${permission}`;
     throw new WeirError(thrown.code, `${thrown.message}; ${hint}`, { cause: thrown.cause });
   };
 }

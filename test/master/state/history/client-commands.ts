@@ -18,7 +18,7 @@ import { endless } from "../../../../src/rpc/inode-rules/locks.ts";
 import type { Extent } from "../../../../src/rpc/protocol/types/layouts.ts";
 import type { FileKind, WriteType } from "../../../../src/rpc/protocol/namespace.ts";
 import type { MountLayer } from "../../../../src/rpc/protocol/types/mounts.ts";
-import { inodeOf, sessionOf } from "../../../../src/master/state/core/queries.ts";
+import { inodeOf, mountOf, sessionOf } from "../../../../src/master/state/core/queries.ts";
 import { reservationOf } from "../../../../src/master/state/core/block-file-queries.ts";
 import { noPolicy, type PathPolicy, policyKeys } from "../../../../src/rpc/protocol/path-policy.ts";
 import {
@@ -51,6 +51,14 @@ const isDirectory = ({ kind }: model.Inode) => kind === "directory";
 const isFile = ({ kind }: model.Inode) => kind === "file";
 
 const layers = ["hot", "cold"] as const;
+
+function bucketDirectory(present: Present): InodeId {
+  const isInBucket = (inode: model.Inode) =>
+    isDirectory(inode) &&
+    mountOf(present.machine.state, inode.mountId)?.uri.startsWith("s3:") === true;
+  const found = present.inodes(isInBucket);
+  return found.length === 0 ? present.directory() : present.one(found);
+}
 
 function layerOf(present: Present, name: string): MountLayer {
   const uri = `file:///${name}${String(present.below(4))}`;
@@ -309,6 +317,14 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
       bytesPerSecond: present.once(3) ? present.below(3) : undefined,
     },
   }),
+  startRestore: (present) => ({
+    kind: "startRestore",
+    from: bucketDirectory(present),
+    below: present.once(3) ? `${present.name()}/${present.name()}` : present.name(),
+    asOfMs: 1000,
+    isDryRun: present.once(5),
+    to: present.once(3) ? { parent: present.directory(), name: present.name() } : undefined,
+  }),
   cancelTreeOp: (present) => ({
     kind: "cancelTreeOp",
     treeOp: present.id(present.machine.state.read(treeOpModel.treeOpIds, "meta/treeOps") ?? []),
@@ -513,7 +529,9 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
       kind: "mount",
       parent: present.directory(),
       name: present.name(),
-      uri: isUnion ? "" : `file:///store${String(present.below(6))}`,
+      uri: isUnion
+        ? ""
+        : `${present.once(4) ? "s3://" : "file:///"}store${String(present.below(6))}`,
       readOnly: !isUnion && present.once(5),
       options: {},
       ...(present.once(4) ? { shared: false, owner: { uid: 7, gid: 7 } } : {}),

@@ -30,6 +30,7 @@ import { stagingOf } from "../../../../src/master/state/writeback/staging.ts";
 import { formatVersion } from "../../../../src/lib/codec/format-version.ts";
 import { sourceOf } from "../../../../src/master/state/core/file-states.ts";
 import { workKey } from "../../../../src/rpc/protocol/data-sets.ts";
+import { stepRestore } from "./restores.ts";
 import { dataSetOf } from "./data-sets.ts";
 
 /** Generates a UFS entry that may or may not match the known inode. */
@@ -262,6 +263,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
       fingerprint: present.once(5) ? undefined : present.one(["print", "hot:print", "cold:print"]),
       error: present.once(6) ? "no" : undefined,
       ...(present.once(5) ? { movedToUnlinkedPath: true } : {}),
+      ...(action?.kind === "restore" && !present.once(4) ? { stored: entryOf("") } : {}),
       ...(written !== undefined && present.once(3) ? { written } : {}),
     };
   },
@@ -565,6 +567,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
       files: present.once(isOfData ? 2 : 20) ? filesDone(present, aheadBytes) : undefined,
     };
   },
+  stepRestore,
   expire: (present) => {
     const directory = present.once(4)
       ? present.directory()

@@ -343,7 +343,7 @@ function mtimeOf({ wallTime }: Context, entry: Pick<UfsEntry, "mtime" | "lacksMt
 }
 
 /** Creates the inode for a newly discovered UFS entry. */
-function addEntry(
+export function addEntry(
   context: Context,
   { directory, mount, listedAtIndex }: ListedDirectory,
   seen: UfsEntry,
@@ -450,7 +450,7 @@ function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
 }
 
 /** Makes the given UFS object the next version of a file that has no unpersisted changes. */
-function adoptContent(
+export function adoptContent(
   context: Context,
   inode: Inode,
   entry: Pick<UfsEntry, "size" | "fingerprint" | "mtime" | "holes" | "storageClass">,

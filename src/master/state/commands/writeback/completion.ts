@@ -9,6 +9,7 @@
  * 3. Only an inode's most recently queued upload determines its `writeback` state.
  * 4. A file's persisted version never decreases.
  */
+import { assert } from "../../../../lib/assert.ts";
 import type { InodeId, WritebackOpId } from "../../../../lib/ids.ts";
 import type { CommandOf } from "../../../../rpc/protocol/commands.ts";
 import { type ObjectVersion, refusedNameCodes } from "../../../../rpc/protocol/conflicts.ts";
@@ -56,6 +57,7 @@ import {
   trackDefaultHeaders,
 } from "../../writeback/properties.ts";
 import { endConditional } from "./conditional-writes.ts";
+import { endRestoredObject } from "./restored-objects.ts";
 import { setBaseRights, forgetChange, restoreRights } from "../../writeback/ufs-rights.ts";
 import { beforeOverwrite, previousToUpload } from "../../extents/previous-content.ts";
 import {
@@ -89,7 +91,9 @@ export function ufsDone(context: Context, done: CommandOf<"ufsDone">): void {
   const op = requireOp(context, done);
   if (done.hadFailed === true && op.failed === undefined)
     refuse("Stale", `operation ${op.id} was retried or replaced`);
-  if (op.isConditional === true) endConditional(context, op, done, () => finish(context, op, done));
+  if (op.action.kind === "restore") endRestoredObject(context, op, op.action, done);
+  else if (op.isConditional === true)
+    endConditional(context, op, done, () => finish(context, op, done));
   else finish(context, asExecuted(context.state, op), done);
   ufsChanged(context, [op]);
 }
@@ -225,7 +229,7 @@ export function ufsFailed(context: Context, failed: CommandOf<"ufsFailed">): voi
 
 /** If this operation is the latest one queued to write its inode to the UFS, returns that inode. */
 function persistedBy(context: Context, { id, action }: WritebackOp): InodeId | undefined {
-  if (action.kind === "delete") return undefined;
+  if (action.kind === "delete" || action.kind === "restore") return undefined;
   return uploadOpOf(inodeOf(context.state, action.inode)) === id ? action.inode : undefined;
 }
 
@@ -254,7 +258,7 @@ export function retryWriteback(context: Context, command: CommandOf<"retryWriteb
 
 function retry(context: Context, op: WritebackOp): void {
   const { action } = op;
-  if (action.kind === "delete" || action.kind === "rename") {
+  if (action.kind === "delete" || action.kind === "rename" || action.kind === "restore") {
     putOp(context, { ...op, failed: undefined });
     return;
   }
@@ -349,7 +353,9 @@ export function discardWriteback(context: Context, command: CommandOf<"discardWr
 /** Removes an operation without executing it. */
 export function forgetOp(context: Context, op: WritebackOp): void {
   if (op.isConditional === true) {
-    endConditional(context, op, { error: "it was discarded" });
+    const outcome = { error: "it was discarded" };
+    if (op.action.kind === "restore") endRestoredObject(context, op, op.action, outcome);
+    else endConditional(context, op, outcome);
     return;
   }
   dequeueOp(context, op);
@@ -377,6 +383,7 @@ function settle(context: Context, op: WritebackOp, done: Outcome): void {
 
 function settleContent(context: Context, op: WritebackOp, done: Outcome): void {
   const { action } = op;
+  assert(action.kind !== "restore", "a restore's copy ends like an upload");
   if (action.kind === "migrate") {
     fileMigrated(context, action, done);
     return;

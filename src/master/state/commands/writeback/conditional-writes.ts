@@ -24,7 +24,7 @@ import {
   requireInode,
   transition,
 } from "../../context/context.ts";
-import { arrivalKey, conditionalWritesKey, tombstoneKey } from "../../core/keys.ts";
+import { arrivalKey, tombstoneKey } from "../../core/keys.ts";
 import type { Inode, Link } from "../../core/model.ts";
 import type { WritebackOp, WritebackOpAction } from "../../core/records/writeback.ts";
 import {
@@ -52,9 +52,11 @@ import { releaseName } from "../../writeback/base-versions.ts";
 import { ensureParents, queue, queueUnlinkedDelete } from "../../writeback/queue.ts";
 import { dequeueOp, ufsMayHave } from "../../writeback/queue-rows.ts";
 import {
+  addReservation,
   type ConditionalWrite,
-  conditionalWrites,
   conditionalWritesOf,
+  maxConditionalWrites,
+  takeReservation,
 } from "../../writeback/reserved-entries.ts";
 import { type ClientProperties, propertyFault } from "../../../../lib/object-properties.ts";
 import type { Timestamp } from "../../../../rpc/protocol/namespace.ts";
@@ -63,9 +65,6 @@ import { putProperties, queueProperties } from "../../writeback/properties.ts";
 import { abandonMove, completeTrash, prepareTrash } from "./conditional-trash.ts";
 import { trashSecondsOf } from "../../trash/deletion.ts";
 import { draftOf, sourceOf } from "../../core/file-states.ts";
-
-/** Maximum conditional writes in flight. Every client command searches their list. */
-const maxWrites = 1024;
 
 interface Change {
   readonly link: Link;
@@ -107,21 +106,29 @@ export function queueConditionalUpload(context: Context, change: Change): void {
   ensureParents(context, link.parent);
   const path = requirePath(context, link);
   begin(context, change, { kind: "persist", path, inode, version, size, primary: true });
-  if (context.usage.hasQuotas) requireQuotas(context, change);
+  if (change.old === undefined || size > change.old.size)
+    requireRoomForWrite(context, link.parent, { bytes: 0, files: 0 });
 }
 
-/** Checks the quotas now, because the write cannot be refused once the UFS has performed it. */
-function requireQuotas(context: Context, { link, file, old }: Change): void {
+/**
+ * Checks that the quotas have room for the queued conditional writes, and `more`. A write cannot be
+ * refused once the UFS has performed it.
+ */
+export function requireRoomForWrite(
+  context: Context,
+  target: InodeId,
+  more: { readonly bytes: number; readonly files: number },
+): void {
   const { state } = context;
-  if (old !== undefined && file.size <= old.size) return;
-  for (const directory of ancestorsOf(state, link.parent)) {
+  if (!context.usage.hasQuotas) return;
+  for (const directory of ancestorsOf(state, target)) {
     requireRoom(context, directory, () => {
       const writes = conditionalWritesOf(state).filter(({ parent }) =>
         isInSubtree(state, parent, directory),
       );
       return {
-        bytes: writes.reduce((sum, { growthBytes }) => sum + growthBytes, 0),
-        files: writes.filter((each) => each.old === undefined).length,
+        bytes: writes.reduce((sum, { growthBytes }) => sum + growthBytes, more.bytes),
+        files: writes.filter((each) => each.old === undefined).length + more.files,
       };
     });
   }
@@ -178,14 +185,14 @@ export function begin(context: Context, change: Change, action: WritebackOpActio
   if ((draftOf(old) ?? old?.lease) !== undefined) refuse("Conflict", `"${name}" is being written`);
   if (hasPendingWriteback(state, link))
     refuse("VersionConflict", `"${name}" is waiting for write-back`);
-  const writes = conditionalWritesOf(state);
-  if (writes.length >= maxWrites) refuse("Locked", "too many conditional writes are in flight");
+  if (conditionalWritesOf(state).length >= maxConditionalWrites)
+    refuse("Locked", "too many conditional writes are in flight");
   const { mountId } = requireInode(context, parent);
   const directories = more?.trash?.kept === undefined ? [parent] : [parent, more.trash.kept];
   const op = queue(context, { mountId, action, directories, isConditional: true });
   const growthBytes = action.kind === "persist" ? Math.max(0, file.size - (old?.size ?? 0)) : 0;
   const write = { op, parent, name, file: file.id, old: old?.id, growthBytes, completes, ...more };
-  state.write(conditionalWrites, conditionalWritesKey, [...writes, write]);
+  addReservation(context, write);
   setOutcome(context, file.id, "pending");
   context.notes.events.push({ kind: "persistRequested", inode: file.id });
 }
@@ -201,13 +208,7 @@ export function endConditional(
   finish?: () => void,
 ): void {
   const { state } = context;
-  const writes = conditionalWritesOf(state);
-  const write = writes.find((each) => each.op === op.id)!;
-  state.write(
-    conditionalWrites,
-    conditionalWritesKey,
-    writes.filter((each) => each !== write),
-  );
+  const write = takeReservation(context, op.id);
   const isRejected = done.skipped === true || op.isOutdated === true;
   const outcome = done.error !== undefined ? "failed" : isRejected ? "rejected" : "applied";
   setOutcome(context, write.file, outcome, done.error);

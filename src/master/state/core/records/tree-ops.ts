@@ -20,9 +20,28 @@ import {
   treeOpState,
   treeWork,
 } from "../../../../rpc/protocol/types/tree-ops.ts";
+import { restoreReport } from "../../../../rpc/protocol/types/restores.ts";
 import { inodeId } from "../../../../rpc/protocol/ids.ts";
 import { skippedLinks } from "../../../../rpc/protocol/links.ts";
 import { cacheShares } from "../../../../rpc/protocol/leader-commands.ts";
+
+/** The position of a restore. tree-ops/restore-progress.ts describes passes and gaps. */
+export const restoreCursor = struct({
+  /** The last key of this pass that has been decided. */
+  after: optional(name),
+  /** The level of the commit markers of this pass. Absent in the first pass. */
+  level: optional(unsigned()),
+  laterLevels: list(unsigned()),
+  /** The names of further commit markers, from the path policies that the first pass has met. */
+  patterns: list(text),
+  /** Key prefixes. With `hasFurtherGaps`, any tree may have one. */
+  gaps: list(name),
+  hasFurtherGaps: boolean,
+  /** The last path that was reported as skipped or failed, and the last directory that was counted. */
+  lastReported: optional(name),
+  lastDirectory: optional(name),
+});
+export type RestoreCursor = Infer<typeof restoreCursor>;
 
 /** `treeop/<id>`: a running or recently ended tree operation. See `treeOpInfo` for the fields. */
 export const treeOp = struct({
@@ -53,6 +72,8 @@ export const treeOp = struct({
   /** The cache space that a load's finished files use, from which a new leader continues to count. */
   cached: appended(cacheShares),
   skippedLinks: fieldSince(18, skippedLinks),
+  restored: fieldSince(18, restoreReport),
+  restoreCursor: fieldSince(18, restoreCursor),
 });
 export type TreeOp = Infer<typeof treeOp>;
 

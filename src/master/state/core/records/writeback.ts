@@ -1,4 +1,5 @@
 /** Record schemas of queued write-back operations and their conflicts. ../model.ts has the invariants. */
+import { variantSince } from "../../../../lib/codec/additions.ts";
 import type { TreeOpId, WritebackOpId } from "../../../../lib/ids.ts";
 import {
   appended,
@@ -17,6 +18,7 @@ import { rights, rightsPatch } from "../../../../rpc/protocol/acls.ts";
 import { timestamp } from "../../../../rpc/protocol/namespace.ts";
 import { knownDirectory, conflictKind } from "../../../../rpc/protocol/conflicts.ts";
 import { inodeId, mountId } from "../../../../rpc/protocol/ids.ts";
+import { pastFile } from "../../../../rpc/protocol/types/restores.ts";
 import { clientProperties } from "../../../../lib/object-properties.ts";
 
 /**
@@ -108,6 +110,15 @@ export const writebackOpAction = union({
     /** Also creates or deletes a directory's marker in an object store. */
     hasMarker: appended(boolean),
   },
+  /** Copies an old version of the path `source` back (commands/writeback/restored-objects.ts). */
+  restore: variantSince(18, {
+    path: name,
+    /** The file that it replaces. */
+    inode: optional(inodeId),
+    treeOp: unsigned<TreeOpId>(),
+    source: name,
+    file: pastFile,
+  }),
 });
 export type WritebackOpAction = Infer<typeof writebackOpAction>;
 

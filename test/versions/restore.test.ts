@@ -7,6 +7,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { WeirClient } from "../../src/client/client.ts";
 import { Weir } from "../../src/client/sdk.ts";
+import { undefinedOn } from "../../src/lib/errors.ts";
 import { silentLogger as logger } from "../../src/lib/logger.ts";
 import { GuideShell } from "../ecosystem/guide-shell.ts";
 import { weir } from "../integration/support/weir-command.ts";
@@ -172,6 +173,26 @@ describe("A restore [needs: s3]", function () {
     for (const [name, reason] of Object.entries(reasons))
       assert.match(skips[`${shared}/${name}`]!, reason);
     assert.deepEqual([done, await read(ann, `${shared}/open`)], [1, "NEW"]);
+  });
+
+  it("mixes no versions for a program that has a file open, and has not written yet", async () => {
+    const { shared, now } = await scene();
+    const [kept, replaced] = [`${shared}/kept`, `${shared}/replaced`];
+    for (const path of [kept, replaced]) await write(ann, path, "old");
+    const asOf = await now();
+    for (const path of [kept, replaced]) await write(ann, path, "a mistake");
+    await ann.setAttributes(replaced, { mode: 0o666 });
+    await now();
+    const handles = [await ann.open(kept, "r+"), await bob.open(replaced, "r+")];
+
+    assert.equal((await restore(ann, shared, { asOf })).done, 2);
+    await handles[0]!.write(0, Buffer.from("O"));
+    await handles[0]!.close();
+    // Bob may no longer write that name, and his handle has the replaced file, or none.
+    await handles[1]!.write(0, Buffer.from("B")).catch(undefinedOn("NotFound", "Stale"));
+    await handles[1]!.close().catch(undefinedOn("NotFound", "Stale"));
+    await now();
+    assert.deepEqual([await read(admin, kept), await read(admin, replaced)], ["Old", "old"]);
   });
 
   it("undoes another program's changes to objects without Weir's metadata, markers last", async () => {

@@ -10,6 +10,7 @@ import type { InodeId } from "../../lib/ids.ts";
 import { redactUri } from "../../lib/redact-uri.ts";
 import type { ClientCommand } from "../../rpc/protocol/client-commands.ts";
 import type { CommandResult } from "../../rpc/protocol/command-result.ts";
+import type { CommandOf } from "../../rpc/protocol/commands.ts";
 import type { masterApi } from "../../rpc/protocol/master-api.ts";
 import { type Actor, type FileStatus, uidOf } from "../../rpc/protocol/namespace.ts";
 import type { CallOutcome } from "../../rpc/tcp/calls.ts";
@@ -54,7 +55,7 @@ const plainFields = [
   ...["inode", "name", "fileKind", "mode", "uid", "gid", "size", "change", "policy", "keys"],
   ...["mount", "readOnly", "shared", "unset", "worker", "end", "op", "ids", "treeOp", "lineage"],
   ...["user", "ttlMs", "host", "to", "process", "level", "immutable", "tag", "checkout"],
-  ...["certificateId", "step", "version", "force", "roles"],
+  ...["certificateId", "step", "version", "force", "roles", "asOfMs", "isDryRun"],
 ];
 
 export function auditCall(log: AuditLog, reader: PointReader, call: CallOutcome): void {
@@ -70,7 +71,7 @@ export function auditCall(log: AuditLog, reader: PointReader, call: CallOutcome)
     // rotation deletes its older records.
     if (isAdmin && isAdministration(operation, roles)) category = "admin";
     else if (isDenial(result)) category = "denied";
-    else if (log.hasFileOperations && fileFields.some((key) => key in fields)) category = "files";
+    else if (log.hasFileOperations && isFileOperation(operation, fields)) category = "files";
     else return;
     const user = principal && ordinaryUserOf(principal);
     const details = () => ({
@@ -104,6 +105,10 @@ export function auditCall(log: AuditLog, reader: PointReader, call: CallOutcome)
     const result = own === undefined ? (error?.code ?? "Cancelled") : own.ok ? "ok" : own.code;
     record(command.kind, command, rolesOfCommand(command), result);
   }
+}
+
+function isFileOperation(operation: string, fields: Fields): boolean {
+  return operation === "startRestore" || fileFields.some((key) => key in fields);
 }
 
 /**
@@ -157,6 +162,8 @@ function targetOf(reader: PointReader, fields: Fields): Fields {
   const source = pathAt(inode ?? directory) ?? pathAt(fields["sourceParent"], fields["sourceName"]);
   const given = (options ?? set) as Fields | undefined;
   const conflicts = fields["kind"] === "dismissConflicts" ? (fields["ids"] as string[]) : undefined;
+  const restore =
+    fields["kind"] === "startRestore" ? (fields as CommandOf<"startRestore">) : undefined;
   const items = fields["item"] === undefined ? fields["items"] : [fields["item"]];
   return {
     ...Object.fromEntries(plainFields.map((key) => [key, fields[key]])),
@@ -171,5 +178,10 @@ function targetOf(reader: PointReader, fields: Fields): Fields {
     layers: each(layers),
     outputs: each(outputs),
     items: each(conflicts?.map(entryOfConflictId) ?? items),
+    ...(restore && {
+      path: pathAt(restore.from, restore.below || undefined),
+      newPath: pathAt(restore.to?.parent, restore.to?.name),
+      to: undefined,
+    }),
   };
 }

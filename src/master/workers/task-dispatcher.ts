@@ -327,6 +327,7 @@ export class TaskDispatcher {
       const isRead = [
         "listDirectory",
         "listTree",
+        "listPast",
         "readProperties",
         "readLog",
         "readSaved",

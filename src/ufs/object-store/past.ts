@@ -187,10 +187,12 @@ export async function restoreVersion(
   const source = below(store.root) + textOf(options.key);
   const target = await targetKeyOf(store, { path, source }, operation);
   const { versionId = "null" } = unpinFingerprint(options.fingerprint);
-  const head = await historyOf(store, operation).requireCopyable(source, versionId, operation);
-  const replaced = typeof expected === "string" ? await store.head(target, operation) : undefined;
+  const [head, replaced] = await Promise.all([
+    historyOf(store, operation).requireCopyable(source, versionId, operation),
+    typeof expected === "string" ? store.head(target, operation) : undefined,
+  ]);
   const [old, present] = await Promise.all([
-    store.properties.of({ key: source, head }, operation),
+    store.properties.of({ key: source, head }, operation, { withoutGrants: true }),
     replaced && store.properties.of({ key: target, head: replaced }, operation),
   ]);
   const properties = {

@@ -119,7 +119,11 @@ export type Tags = ClientProperties["tags"];
 
 export interface PropertyRequests {
   /** Returns all properties of an object, including those that need further requests. */
-  of(object: ObjectHead, operation: string): Promise<ObjectProperties>;
+  of(
+    object: ObjectHead,
+    operation: string,
+    options?: { readonly withoutGrants: boolean },
+  ): Promise<ObjectProperties>;
   /** Returns undefined if the object is missing or the credentials cannot read tags. */
   tagsOf(key: string, operation: string, versionId?: string): Promise<Tags | undefined>;
   /** Replaces the tags. Warns and returns false if the credentials cannot write them. */

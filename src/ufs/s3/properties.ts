@@ -95,7 +95,11 @@ export class BucketProperties {
    * Returns all properties of an object: those in its HEAD response, plus its tags and ACL, which
    * take one request each.
    */
-  async of({ key, head }: ObjectHead, operation: string): Promise<ObjectProperties> {
+  async of(
+    { key, head }: ObjectHead,
+    operation: string,
+    { withoutGrants = false } = {},
+  ): Promise<ObjectProperties> {
     const { sdk, client, bucket } = this.#options;
     const object = { Bucket: bucket, Key: key, VersionId: head.pinnedVersion };
     // MinIO has no ACLs, and shows the number of tags even to those who may not read them.
@@ -104,7 +108,8 @@ export class BucketProperties {
     const getAcl = new sdk.GetObjectAclCommand(object);
     // AWS counts the tags only for those who may read them.
     const skipsTags = this.#denials.has(readingTags, key) && (isMinio || !head.TagCount);
-    const skipsAcl = !this.#hasAcls || isMinio || this.#denials.has(readingAcl, key);
+    const skipsAcl =
+      withoutGrants || !this.#hasAcls || isMinio || this.#denials.has(readingAcl, key);
     const [tags, acl] = await Promise.all([
       isUntagged ? {} : skipsTags ? undefined : this.tagsOf(key, operation, head.pinnedVersion),
       skipsAcl ? undefined : this.#optional(readingAcl, key, operation, client.send(getAcl)),

@@ -131,13 +131,15 @@ function depthIfCommitMarker(context: Context, { action, directories, isConditio
     !changesRights(action.rights) &&
     inodeOf(context.state, action.inode)?.kind === "file";
   const isNew = action.kind === "persist" || action.kind === "symlink" || isFileMove || isMarkerPut;
-  if (!isNew && !isTouch) return undefined;
+  const isRestore = action.kind === "restore";
+  if (!isNew && !isTouch && !isRestore) return undefined;
   const patterns =
     (context.usage.tree.commitMarkers ?? 0) > 0
       ? nearestValue(context.state, directories.at(-1)!, "commitMarkers")
       : undefined;
   const depth = commitMarkerDepthOf(action.kind === "rename" ? action.to : action.path, patterns);
-  return depth ?? (isConditional && 1);
+  // A restored file is conditional only to spare an outside writer's object, and announces nothing.
+  return isRestore ? depth : (depth ?? (isConditional && 1));
 }
 
 /** Returns the directory that loses a UFS entry through this delete or rename, if any. */

@@ -17,7 +17,6 @@ import type { ClientCommand } from "../../../../src/rpc/protocol/client-commands
 import { endless } from "../../../../src/rpc/inode-rules/locks.ts";
 import type { Extent } from "../../../../src/rpc/protocol/types/layouts.ts";
 import type { FileKind, WriteType } from "../../../../src/rpc/protocol/namespace.ts";
-import type { MountLayer } from "../../../../src/rpc/protocol/types/mounts.ts";
 import { inodeOf, mountOf, sessionOf } from "../../../../src/master/state/core/queries.ts";
 import { reservationOf } from "../../../../src/master/state/core/block-file-queries.ts";
 import { noPolicy, type PathPolicy, policyKeys } from "../../../../src/rpc/protocol/path-policy.ts";
@@ -28,7 +27,6 @@ import {
   extentsOver,
   nameOf,
 } from "../machine-fixture.ts";
-import { migrationOf } from "../union-fixture.ts";
 import { type Makers, names, type Present } from "./present.ts";
 import { uploadPart } from "../../../../src/rpc/protocol/multipart.ts";
 import { appended } from "../upload-fixture.ts";
@@ -37,7 +35,7 @@ import {
   isPersisted,
   persistenceOf,
 } from "../../../../src/master/state/core/file-states.ts";
-import { dataSetOf } from "./data-sets.ts";
+import { mountMakers } from "./mount-commands.ts";
 
 const kinds: readonly FileKind[] = [
   ...(["file", "file", "file", "directory", "directory"] as const),
@@ -50,19 +48,12 @@ const writeTypes: readonly (WriteType | undefined)[] = [
 const isDirectory = ({ kind }: model.Inode) => kind === "directory";
 const isFile = ({ kind }: model.Inode) => kind === "file";
 
-const layers = ["hot", "cold"] as const;
-
 function bucketDirectory(present: Present): InodeId {
   const isInBucket = (inode: model.Inode) =>
     isDirectory(inode) &&
     mountOf(present.machine.state, inode.mountId)?.uri.startsWith("s3:") === true;
   const found = present.inodes(isInBucket);
   return found.length === 0 ? present.directory() : present.one(found);
-}
-
-function layerOf(present: Present, name: string): MountLayer {
-  const uri = `file:///${name}${String(present.below(4))}`;
-  return { name, uri, readOnly: false, options: {} };
 }
 
 /** Generates a write of either one range or many small ones. */
@@ -523,77 +514,7 @@ export const clientMakers: Makers<ClientCommand["kind"]> = {
     const lost = present.records("worker/", model.worker).filter(({ state }) => state === "lost");
     return { kind: "forgetWorker", worker: present.id(lost.map(({ id }) => id)) };
   },
-  mount: (present) => {
-    const isUnion = present.once(2);
-    return {
-      kind: "mount",
-      parent: present.directory(),
-      name: present.name(),
-      uri: isUnion
-        ? ""
-        : `${present.once(4) ? "s3://" : "file:///"}store${String(present.below(6))}`,
-      readOnly: !isUnion && present.once(5),
-      options: {},
-      ...(present.once(4) ? { shared: false, owner: { uid: 7, gid: 7 } } : {}),
-      ...(present.once(3) ? { overlap: true } : {}),
-      ...(!isUnion && present.once(4) ? { readOnly: true, immutable: true } : {}),
-      ...(present.once(10) ? { generation: dataSetOf(present).generation?.first } : {}),
-      ...(isUnion
-        ? { layers: layers.map((name) => layerOf(present, name)), writeLayer: "hot" }
-        : {}),
-    };
-  },
-  unmount: (present) => {
-    const { parent, name } = present.edge(({ mountPoint }) => mountPoint);
-    const ops = present.records("ufsop/", writebackModel.writebackOp).map(({ id }) => id);
-    return { kind: "unmount", parent, name, ...(present.once(3) ? {} : { force: ops }) };
-  },
-  updateMount: (present) => ({
-    kind: "updateMount",
-    mount: present.id(present.records("mount/", model.mount).map(({ id }) => id)),
-    set: present.once(2) ? { syncIntervalMs: "5" } : {},
-    unset: present.once(3) ? ["syncIntervalMs"] : [],
-    readOnly: present.once(6) ? present.once(2) : undefined,
-    shared: present.perhaps(present.once(2)),
-    overlap: present.perhaps(true),
-    immutable: present.once(6) ? present.once(2) : undefined,
-  }),
-  syncDataSet: (present) => ({
-    kind: "syncDataSet",
-    mount: dataSetOf(present).id,
-    source: present.once(4) ? { kind: "list", uri: "file:///list" } : undefined,
-    listsAll: present.once(4),
-  }),
-  nameGeneration: (present) => ({
-    kind: "nameGeneration",
-    mount: dataSetOf(present).id,
-    number: 1 + present.below(2),
-    name: present.perhaps("v1"),
-  }),
-  rollBackDataSet: (present) => ({
-    kind: "rollBackDataSet",
-    mount: dataSetOf(present).id,
-    number: 1 + present.below(2),
-  }),
-  closeGeneration: (present) => ({
-    kind: "closeGeneration",
-    mount: dataSetOf(present).id,
-    number: 1 + present.below(2),
-  }),
-  setDataPolicy: (present) => {
-    const unions = present
-      .records("mount/", model.mount)
-      .filter((mount) => mount.layers !== undefined);
-    const ids = unions.map(({ id }) => id);
-    const fits = present.inodes((inode) => isDirectory(inode) && ids.includes(inode.mountId));
-    return {
-      kind: "setDataPolicy",
-      name: present.one(names),
-      inode: present.id(fits),
-      migration: { ...migrationOf({ keep: present.once(2) }), bytesPerSecond: present.perhaps(9) },
-      everyMs: present.perhaps(60_000),
-    };
-  },
+  ...mountMakers,
   addUser: (present) => ({
     kind: "addUser",
     user: {

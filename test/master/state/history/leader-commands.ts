@@ -87,6 +87,11 @@ const login = {
   refreshToken: undefined,
 } as const;
 
+/** An attempt whose program has not exited, or that ran before format 18, has no time in I/O. */
+function ioAt(index: number) {
+  return index % 3 === 0 ? undefined : { inputMs: index, readMs: 2, outputMs: 1 };
+}
+
 export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]>> = {
   openSession: (present) => ({
     kind: "openSession",
@@ -375,7 +380,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
     });
     const worker = present.id(present.workers());
     const wanted = present.once(2) ? 2 : undefined;
-    const rest = { durationMs: 5, wanted, keeps: true };
+    const rest = { durationMs: 5, wanted, keeps: true, io: ioAt(present.machine.index) };
     return { kind: "commitAttempt", lineage: id, epoch, worker, outputs, ...rest };
   },
   expireRun: (present) => ({
@@ -426,6 +431,7 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
       durationMs: 5,
       blameless: present.once(2),
       final: present.once(2),
+      io: ioAt(present.machine.index),
     };
   },
   resetLineage: (present) => ({

@@ -1,6 +1,7 @@
 /** Tests the decisions of a restore: rights, reports, quotas, reservations and commit markers. */
 import assert from "node:assert/strict";
 import type { TreeOpId } from "../../../../src/lib/ids.ts";
+import { auditCall } from "../../../../src/master/auth/audit.ts";
 import { treeOpOf } from "../../../../src/master/state/core/queries.ts";
 import { firstCursor } from "../../../../src/master/state/tree-ops/restore-progress.ts";
 import type { Rights } from "../../../../src/rpc/inode-rules/rights.ts";
@@ -188,6 +189,30 @@ describe("a restore", () => {
     assert.deepEqual(passes, [["d/a/p/_SUCCESS"], ["d/a/_SUCCESS"]]);
     assert.deepEqual([job().state, job().failed], ["done", 1]);
     assert.match(skips().join(), /^\/b\/d\/b\/_SUCCESS: it is a commit marker/);
+  });
+
+  it("queues a commit marker as one, which waits for others' uploads in its tree, but no other file", () => {
+    const depths = () => machine.pending().map(({ markerDepth }) => markerDepth);
+    start(ann, "d");
+    for (const key of ["d/_SUCCESS", "d/data"]) step(key);
+    assert.deepEqual(depths(), [undefined]);
+    copy();
+    step();
+    step("d/_SUCCESS");
+    assert.deepEqual(depths(), [1]);
+  });
+
+  it("has its paths and time in the audit log", () => {
+    const targets: Record<string, unknown>[] = [];
+    const record = (_: string, { details }: { details: () => { target: (typeof targets)[0] } }) =>
+      targets.push(details().target);
+    const request = { commands: [startCommand("d/f", "/b/d/g")] };
+    const call = { method: "mutate", request, result: { results: [{ ok: true }] } };
+    auditCall({ hasFileOperations: true, record } as never, machine.state, call as never);
+    assert.deepEqual(
+      targets.map(({ path, newPath, asOfMs, to }) => [path, newPath, asOfMs, to]),
+      [["/b/d/f", "/b/d/g", 0, undefined]],
+    );
   });
 
   it("refuses Weir's hidden directories, another mount and a read-only one", () => {

@@ -61,7 +61,7 @@ describe("An archived version", () => {
       .requireCopyable("f", "v1", "Cannot restore")
       .then(
         () => undefined,
-        (error: WeirError) => error.message,
+        (thrown: unknown) => (thrown as WeirError).message,
       );
 
   it("is copied only after it has been retrieved", async () => {

@@ -211,7 +211,8 @@ describe("A restore [needs: s3]", function () {
 
     const job = await restore(admin, `${top}/t`, { asOf });
     assert.deepEqual([job.failures, job.skips, job.done], [[], {}, keys.length + 1]);
-    const filesOf = (tree: object) => Object.entries(tree).filter(([, each]) => /^file/.test(each));
+    const filesOf = (tree: Record<string, string>) =>
+      Object.entries(tree).filter(([, each]) => each.startsWith("file"));
     assert.deepEqual(filesOf(await treeAt(admin, `${top}/t`)), filesOf(before));
     const { Contents = [] } = await bucket.s3.listObjectsV2({ Bucket: bucket.name, Prefix: "t/" });
     const files = Contents.filter(({ Key }) => !Key!.endsWith("/"));

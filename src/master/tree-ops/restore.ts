@@ -149,7 +149,8 @@ class Pass {
     );
     if (result.kind === "pastListed") return result;
     const error = failureOf(result, "Cannot list old versions");
-    if (!isRefusal(error) && !hasCode(error, "NotFound", "NotDirectory")) throw error;
+    if (!isRefusal(error) && error.code !== "NotFound" && error.code !== "NotDirectory")
+      throw error;
     return { error: { code: error.code, detail: innermostReason(error.message) } };
   }
 

@@ -158,6 +158,10 @@ export class TaskExecutor {
         const directories = await mounts.use(task.mount).listTree?.(task.path, { ...task, signal });
         return { kind: "listedTree", taskId, directories };
       }
+      case "listPast": {
+        const page = await mounts.use(task.mount).listPast?.(task.path, { ...task, signal });
+        return { kind: "pastListed", taskId, runs: page?.runs ?? [], after: page?.after };
+      }
       case "buildIndex":
         return buildIndex(task, mounts, signal);
       case "checkPart":

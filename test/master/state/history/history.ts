@@ -9,7 +9,7 @@ import { edge } from "../../../../src/master/state/core/model.ts";
 import type { CommandResult } from "../../../../src/rpc/protocol/command-result.ts";
 import type { Command, EntryPayload, Request } from "../../../../src/rpc/protocol/commands.ts";
 import { MemoryMetastore } from "../../../support/fakes/memory-metastore.ts";
-import { leader, Machine, requestOf } from "../machine-fixture.ts";
+import { leader, Machine, pageOf, requestOf } from "../machine-fixture.ts";
 import { Jobs } from "../lineage/jobs-fixture.ts";
 import { union } from "../union-fixture.ts";
 import { buildOf, dataSetsOf } from "../../../../src/master/state/core/data-sets.ts";
@@ -34,6 +34,7 @@ const frequent: ReadonlySet<Command["kind"]> = new Set([
   ...(["create", "commit", "lease", "ufsDone", "loadPage", "startAttempt"] as const),
   ...(["rename", "ufsFailed", "discardWriteback"] as const),
   ...(["startBlockFileGc", "moveExtents", "reserveInodes", "createFile"] as const),
+  ...(["startCompaction", "compactContent", "stepRestore"] as const),
 ]);
 const clientKinds = byWeight(Object.keys(clientMakers));
 const leaderKinds = byWeight(Object.keys(leaderMakers));
@@ -132,6 +133,13 @@ export class History {
         ...done,
       });
     }
+    // Likewise for a running restore.
+    const bucket = { parent: rootInodeId, name: "past", uri: "s3://past", options: {} };
+    this.machine.done({ kind: "mount", ...bucket, readOnly: false });
+    const from = this.machine.at("/past").id;
+    this.machine.done(pageOf(from, []));
+    const restore = { from, below: "a", asOfMs: 1000, isDryRun: false, to: undefined };
+    this.machine.done({ kind: "startRestore", ...restore });
     for (const [i, entry] of this.machine.entries.entries()) {
       applyTo(this.#clean, i + 1, entry);
     }

@@ -16,7 +16,7 @@ export function stepRestore(present: Present): CommandOf<"stepRestore"> {
   const names = work.job.source.split("/").filter(Boolean);
   for (let depth = present.below(3); depth > 0; depth--) names.push(present.name());
   const key = names.join("/");
-  const name = names.pop()!;
+  const name = names.pop() ?? "";
   const directories = ["", ...names].map((each) => ({
     name: each,
     rights: present.once(3) ? undefined : { mode: present.one([0o700, 0o777]), uid: 7, gid: 8 },

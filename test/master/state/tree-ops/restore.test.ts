@@ -202,6 +202,13 @@ describe("a restore", () => {
     assert.deepEqual(depths(), [1]);
   });
 
+  it("skips an object that the namespace could not show after its copy", () => {
+    start(ann, "d");
+    step("d/long", { kind: "symlink", target: "x".repeat(5000) });
+    step("d/none", { kind: "symlink", target: undefined });
+    assert.deepEqual([copy(), job().restored!.skipped], [[], 2]);
+  });
+
   it("has its paths and time in the audit log", () => {
     const targets: Record<string, unknown>[] = [];
     const record = (_: string, { details }: { details: () => { target: (typeof targets)[0] } }) =>

@@ -20,6 +20,7 @@ import { isPersisted } from "../../core/file-states.ts";
 import type { Inode, Link } from "../../core/model.ts";
 import { nearestValue } from "../../core/path-policies.ts";
 import { edgeOf, inodeOf, rightsOf } from "../../core/queries.ts";
+import { maxTargetBytes, requireValidName } from "../../namespace/links.ts";
 import { prefixOfKey } from "../../tree-ops/restore-progress.ts";
 import { baseOf } from "../../writeback/base-versions.ts";
 import { isReserved } from "../../writeback/reserved-entries.ts";
@@ -53,7 +54,7 @@ export function restoreFile(place: Place, treeOp: TreeOpId, { key, entry }: Past
       return;
     }
     if (!isOwn) throw new Skip(`it belonged to another user; ${needsAdmin}`);
-    if (name === `${escapePrefix}%`) throw new Skip("its key ends in a slash, like a directory's");
+    requireShowable(name, entry);
     const { level } = progress.cursor;
     if (level !== undefined && progress.hasGapBelow(prefixOfKey(key, level)))
       throw new Skip("it is a commit marker, and other files of its tree were not restored");
@@ -71,6 +72,15 @@ export function restoreFile(place: Place, treeOp: TreeOpId, { key, entry }: Past
     queueRestoredObject(context, link, { treeOp, source, old, file: { key, entry: restored } });
     progress.tree.pendingFiles++;
   });
+}
+
+/** Other programs write any key and metadata. Once the copy is made, it cannot be refused any more. */
+function requireShowable(name: string, { kind, target }: UfsEntry): void {
+  requireValidName(name);
+  if (name === `${escapePrefix}%`) throw new Skip("its key ends in a slash, like a directory's");
+  if (kind === "directory") throw new Skip("it is an object that stands for a directory");
+  if (kind === "symlink" && (target === undefined || target.length > maxTargetBytes))
+    throw new Skip("it is a symbolic link whose target is missing or too long");
 }
 
 /** Returns whether the current pass is the file's. The first one leaves commit markers to later ones. */

@@ -38,7 +38,7 @@ import {
   rightsOf,
 } from "../../core/queries.ts";
 import { requireDepthToCreate } from "../../namespace/heights.ts";
-import { addEdge } from "../../namespace/links.ts";
+import { addEdge, requireValidName } from "../../namespace/links.ts";
 import { isNewerThan, prefixOfKey, type RestoreProgress } from "../../tree-ops/restore-progress.ts";
 import {
   inheritedGroupOf,
@@ -267,7 +267,10 @@ export class Place {
     const { state } = this.context;
     const name = this.targetNameOf(level, past.name);
     const edge = this.exists ? edgeOf(state, this.directory.id, name) : undefined;
-    if (edge === undefined) return this.#plan(name, past);
+    if (edge === undefined) {
+      this.#plan(name, past);
+      return;
+    }
     if (edge.kind !== "directory")
       throw new Skip(`it was a directory, and is a ${edge.kind} now; move that away, or use --to`);
     const found = inodeOf(state, edge.child)!;
@@ -330,6 +333,7 @@ export class Place {
     const isOwn = old !== undefined && isOwner(caller, old);
     if (old !== undefined && !isOwn && this.progress.job.to === undefined)
       throw new Skip(`it belonged to another user; ${needsAdmin}, or use --to for your own files`);
+    requireValidName(name);
     if (isEscaped(name) && name.includes("%#"))
       throw new Skip("its key has a part of more than 255 bytes, which Weir cannot create");
     if (this.exists) this.requireWritable();

@@ -15,6 +15,7 @@ import { isEscaped } from "../../../../lib/escaped-names.ts";
 import type { InodeId } from "../../../../lib/ids.ts";
 import { anyLayer, capabilitiesOf } from "../../../../lib/ufs-capabilities.ts";
 import type { CommandOf, ResultOf } from "../../../../rpc/protocol/commands.ts";
+import type { PastRun } from "../../../../rpc/protocol/types/restores.ts";
 import type { PointReader } from "../../../metastore/types.ts";
 import { requireSearch } from "../../access/permissions.ts";
 import {
@@ -126,7 +127,7 @@ export function stepRestore(
     progress.finish();
   } else if (run === undefined) endPass(progress);
   else {
-    requireAtMost(run.files.length, maxRunFiles, "files");
+    requireValidRun(run);
     if (conditionalWritesOf(state).length >= maxRestoredAtOnce)
       refuse("Busy", "too many conditional writes are in flight");
     const place = new Place({ ...context, caller: treeOp.caller }, progress, treeOp.root);
@@ -139,6 +140,18 @@ export function stepRestore(
   }
   progress.put();
   return { inode };
+}
+
+function requireValidRun({ directories, files }: PastRun): void {
+  requireAtMost(files.length, maxRunFiles, "files");
+  if (
+    directories.length === 0 ||
+    files.some(({ key }) => key.split("/").length !== directories.length)
+  )
+    refuse("InvalidArgument", "the directories are not those of the keys");
+  const rights = [...directories.map((each) => each.rights), ...files.map(({ entry }) => entry)];
+  if (rights.some((each) => each?.acls !== undefined))
+    refuse("InvalidArgument", "a bucket stores no ACLs");
 }
 
 function endPass(progress: RestoreProgress): void {

@@ -84,7 +84,9 @@ export function endRestoredObject(
   // A TTL or a recursive removal does not wait for the reservation. The copy then counts as a change
   // made outside Weir.
   const isReachable = ufsPathOfLink(state, link) !== undefined && !isRetained(state, parent);
-  if (stored !== undefined && isReachable && edgeOf(state, parent, name)?.child === old) {
+  const isCurrent = isReachable && edgeOf(state, parent, name)?.child === old;
+  const isRejected = skipped === true || op.isOutdated === true;
+  if (stored !== undefined && isCurrent && !isRejected) {
     const directory = inodeOf(state, parent)!;
     const entry = { ...file.entry, ...stored, name, storageClass: undefined };
     showEntry(context, directory, entry, old && inodeOf(state, old));
@@ -96,9 +98,9 @@ export function endRestoredObject(
     releaseName(context, link);
     progress.addGap(prefixOfKey(file.key));
     if (error !== undefined) progress.fail(source, "UfsRejected", error);
-    else if (stored !== undefined) progress.skip(source, "it was removed meanwhile");
-    else if (skipped === true || op.isOutdated === true)
+    else if (isRejected)
       progress.skip(source, "another program has changed it in the bucket meanwhile");
+    else if (stored !== undefined) progress.skip(source, "it was removed meanwhile");
   }
   progress.put();
 }

@@ -90,7 +90,7 @@ export const inventory: Readonly<Record<string, Readonly<Record<string, Runner>>
     "ecosystem/spark/spark",
     ...["Get access", "Configure Spark", "Add s3a://", "Run a job"],
   ),
-  "guides/trash.md": { [rest]: local },
+  "guides/trash.md": { "From a versioned bucket": "versions/restore", [rest]: local },
   "guides/trino.md": each(
     "ecosystem/trino/trino",
     ...["Mount the buckets", "Add a catalog", "Create tables", "Join them"],

@@ -5,7 +5,7 @@
  *
  * Invariant: the mapping is never accessed, and the file's content and ctime do not change.
  */
-import { setTimeout as sleep } from "node:timers/promises";
+import { sleep } from "../clock.ts";
 import { cpuLimit } from "./cpu-limit.ts";
 import { mapFlag, memoryMaps, protection } from "./memory-maps.ts";
 
@@ -59,7 +59,7 @@ export async function useHugePages(
     const beganMs = performance.now();
     failures = (await madvise(address, length, collapse)) === 0 ? 0 : failures + 1;
     const pauseMs = Math.min(maxPauseMs, pausePerMs * (performance.now() - beganMs));
-    if (pauseMs > 0) await sleep(pauseMs, undefined, { ref: false });
+    if (pauseMs > 0) await sleep(pauseMs);
   }
   await munmap(area, areaBytes);
 }

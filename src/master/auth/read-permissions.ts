@@ -4,12 +4,22 @@
  */
 import { WeirError } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
+import { quoted } from "../../lib/truncate-text.ts";
 import { isOwner, permission } from "../../rpc/inode-rules/access.ts";
 import type { Actor } from "../../rpc/protocol/namespace.ts";
 import { immutableHint, isMarkedImmutable } from "../state/context/immutable.ts";
 import type { Inode } from "../state/core/model.ts";
-import { inodeOf, linksOf, may, mayReach, mountOf, primaryLinkOf } from "../state/core/queries.ts";
+import {
+  inodeOf,
+  linksOf,
+  may,
+  mayReach,
+  mountOf,
+  pathOf,
+  primaryLinkOf,
+} from "../state/core/queries.ts";
 import type { PointReader } from "../metastore/types.ts";
+import { ufsPathOf } from "../state/mounts/ufs-paths.ts";
 import { describeCaller } from "../state/access/permissions.ts";
 
 const names = [
@@ -101,6 +111,22 @@ function mayReachInode(
   if (caller === "superuser" || inode === rootInodeId) return true;
   const links = linksOf(reader, inode).slice(0, by === "first" ? 1 : undefined);
   return links.length === 0 || links.some((link) => mayReach(reader, link, caller));
+}
+
+/** Names a file in an error. Its path is that of the first hard link, which may be private. */
+export function describeFile(reader: PointReader, caller: Actor, inode: InodeId): string {
+  const isShown = mayReachInode(reader, caller, inode, "first");
+  return isShown ? quoted(pathOf(reader, inode) ?? "") : `inode ${inode}`;
+}
+
+/**
+ * Returns whether a reader of a file may learn the path of its object. That is the first hard link's, or
+ * one that the file had before a queued rename, as after the removal of that link.
+ */
+export function mayLearnObjectPath(reader: PointReader, caller: Actor, file: Inode, path: string) {
+  if (file.nlink > 1 && !mayReachInode(reader, caller, file.id, "first")) return false;
+  if (isOwner(caller, file) || !mountOf(reader, file.mountId)?.pendingOps) return true;
+  return path === ufsPathOf(reader, file);
 }
 
 /** Returns whether the caller may see the names in a directory, without loading its rights. */

@@ -24,6 +24,7 @@ import {
 } from "../../blocks/types.ts";
 import type { Clock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
+import { isSealed } from "../../lib/encrypted-text.ts";
 import { toWeirError, WeirError } from "../../lib/errors.ts";
 import {
   type BlockToken,
@@ -101,7 +102,7 @@ export class BlockGuard implements BlockService {
       yield* service.read(request, signal, demand);
     } catch (error) {
       this.#audit("readBlock", request.blockFile, request.token, error);
-      this.#rethrow(error);
+      this.#rethrow(isSealed(request.ufs?.path ?? "") ? withoutPath(error) : error);
     }
   }
 
@@ -249,6 +250,14 @@ export function withOwnTokens(
     },
     close: () => client.close(),
   };
+}
+
+/** An error of the UFS names the path, which this reader must not learn (security/sealed-fingerprints.ts). */
+function withoutPath(thrown: unknown): WeirError {
+  const error = toWeirError(thrown, "Cannot read the block");
+  const { code, redirectTo } = error;
+  if (code === "Unauthenticated") return error;
+  return new WeirError(code, `Cannot read the block: ${code}`, { cause: thrown, redirectTo });
 }
 
 function notCovered(): WeirError {

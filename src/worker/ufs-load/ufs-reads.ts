@@ -9,7 +9,7 @@ import { MountCounters } from "../../rpc/mount-counters.ts";
 import { unlinkedPath } from "../../lib/reserved-names.ts";
 import { isRefusal } from "../../lib/ufs-failures.ts";
 import type { Keyring } from "../../security/keyring.ts";
-import { openFingerprint } from "../../security/sealed-fingerprints.ts";
+import { openFingerprint, openPath } from "../../security/sealed-fingerprints.ts";
 import type { ReadOptions, UnderFileSystem } from "../../ufs/types.ts";
 import { EarlyReads } from "./early-reads.ts";
 
@@ -70,7 +70,9 @@ export class UfsReads {
     const ufs = await this.#options.mounts.get(source.mountId);
     const { onAttributes, priority, into } = source;
     const fingerprint = openFingerprint(this.#options.keyring, source);
-    const object = `${source.mountId} ${fingerprint} ${source.path}`;
+    const { mountId } = source;
+    const ownPath = openPath(this.#options.keyring, { mountId, fingerprint, path: source.path });
+    const object = `${mountId} ${fingerprint} ${ownPath}`;
     const refusal = this.#refusals.get(object);
     // A mount that has got new credentials is another `ufs`.
     if (refusal?.ufs === ufs) throw refusal.error;
@@ -86,10 +88,7 @@ export class UfsReads {
       this.missBytes += bytes;
       this.byFile.add("missBytes", source.uid, file, bytes);
     };
-    const start = await this.early.take(
-      { ufs, mountId: source.mountId, path: source.path },
-      options,
-    );
+    const start = await this.early.take({ ufs, mountId, path: ownPath }, options);
     if (start !== undefined) {
       // Several reads take their bytes from one early request, which begins at 0.
       if (offset === 0) this.byFile.add("fetchRequests", source.uid, file, 1);
@@ -101,7 +100,7 @@ export class UfsReads {
     }
     let got = 0;
     let failure: unknown;
-    for (let { path } = source; ;) {
+    for (let path = ownPath; ;) {
       try {
         this.byMount.of(source.mountId).fetchRequests++;
         this.byFile.add("fetchRequests", source.uid, file, 1);
@@ -120,14 +119,14 @@ export class UfsReads {
           throw isMissing || (got === 0 && isRefusal(thrown)) ? failure : thrown;
         if (isRefusal(thrown)) this.#refusals.set(object, { ufs, error: thrown as WeirError });
         path = unlinkedPath(inode, this.#options.clusterId());
-        if (!isMissing || path === source.path) throw thrown;
+        if (!isMissing || path === ownPath) throw thrown;
         failure = thrown;
       }
     }
     if (got !== range.length) {
       throw new WeirError(
         "Stale",
-        `Cannot read "${source.path}" of ${ufs.uri}: got ${got} bytes at ${range.offset}, expected ${range.length}`,
+        `Cannot read "${ownPath}" of ${ufs.uri}: got ${got} bytes at ${range.offset}, expected ${range.length}`,
       );
     }
   }

@@ -123,6 +123,30 @@ describe("Bytes that were removed from a file", () => {
     }
   }
 
+  it("include the private name of a file that is shared by a hard link", async () => {
+    await ann.mkdir("/takeover", { mode: 0o700 });
+    const { inode } = await ann.writeFile("/takeover/plan", original, { mode: 0o666 });
+    await ann.link("/takeover/plan", "/linked");
+    await eventually("the link in the UFS", async () => (await admin.writeback.count()) === 0);
+    await ann.inodes.free(inode);
+    assert.equal((await ann.inodes.layouts.fetch(inode, 0)).ufs?.path, "takeover/plan");
+    const read = await firstReadOf(bob, "/linked");
+    assert.doesNotMatch(
+      JSON.stringify([read, await bob.replicas.locations("/linked")]),
+      /takeover/,
+    );
+    assert.deepEqual(await buffer(bob.readFile("/linked")), original);
+
+    await ann.remove("/takeover/plan");
+    assert.doesNotMatch(JSON.stringify(await bob.inodes.layouts.fetch(inode, 0)), /takeover/);
+    await eventually("the move in the UFS", async () => (await admin.writeback.count()) === 0);
+    await ann.inodes.free(inode);
+    await assert.rejects(
+      readText(raw, worker, read),
+      ({ message }: Error) => !/plan/.test(message),
+    );
+  });
+
   it("cannot be guessed from the fingerprint of the UFS object", async () => {
     const inode = await redactAndShare("/guessed", (file) => file.truncate(4), { inUfs: true });
     const { fingerprint } = (await admin.inodes.layouts.fetch(inode, 0)).ufs!;

@@ -5,6 +5,7 @@ import { toApiPath } from "../../../api/paths.ts";
 import type { FileInfo, FileLocations } from "../../../api/schemas/files.ts";
 import type { DirectoryEntry } from "../../../client/file-system.ts";
 import type { WeirClient } from "../../../client/client.ts";
+import { isSealed } from "../../../lib/encrypted-text.ts";
 import { undefinedOn } from "../../../lib/errors.ts";
 import type { FileReplicas, FileStatus, Timestamp } from "../../../rpc/protocol/namespace.ts";
 import type { WorkerInfo } from "../../../rpc/protocol/types/workers.ts";
@@ -184,6 +185,6 @@ export function locationsText(value: FileLocations, all: readonly WorkerInfo[]):
   const ufsLine =
     value.ufs === undefined
       ? `in the UFS: not yet (${value.persistence})`
-      : `in the UFS: mount ${value.ufs.mountId}, ${quoteName(value.ufs.path)}`;
+      : `in the UFS: mount ${value.ufs.mountId}, ${isSealed(value.ufs.path) ? "under another name" : quoteName(value.ufs.path)}`;
   return `${table(["WORKER", "ADDRESS", "STATE", "BYTES"], rows)}${ufsLine}\n`;
 }

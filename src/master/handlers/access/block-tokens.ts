@@ -23,7 +23,8 @@ import {
   type Principal,
   type TokenPrincipal,
 } from "../../../security/principal.ts";
-import { sealFingerprint } from "../../../security/sealed-fingerprints.ts";
+import { sealFingerprint, sealPath } from "../../../security/sealed-fingerprints.ts";
+import { mayLearnObjectPath } from "../../auth/read-permissions.ts";
 import { clusterOf, inodeOf, may } from "../../state/core/queries.ts";
 import {
   blockFileOf,
@@ -128,14 +129,16 @@ function unusedRanges(
 
 /**
  * Returns a layout as `principal` may see it. Until a change is written back, UFS objects still
- * have the bytes that it removed, so an ordinary user gets their fingerprints encrypted.
+ * have the bytes that it removed, so an ordinary user gets their fingerprints encrypted. So is
+ * an object's path, if it may name a directory that is closed to the user.
  */
 export function visibleLayout(
   { metastore, keyring }: MasterParts,
   layout: FileLayout,
   principal: Principal,
 ): FileLayout {
-  if (keyring === undefined || ordinaryUserOf(principal) === undefined) return layout;
+  const user = ordinaryUserOf(principal);
+  if (keyring === undefined || user === undefined) return layout;
   const { ufs, status } = layout;
   const sealed = <T extends StagedObject>(object: T, writeId: WriteId): T => ({
     ...object,
@@ -152,7 +155,13 @@ export function visibleLayout(
   const file = inodeOf(metastore, status.inode);
   const isCurrent =
     sourceOf(file)?.fingerprint === ufs.fingerprint && file!.persistedVersion === file!.version;
-  return { ...layout, segments, ufs: isCurrent ? ufs : sealed(ufs, ufs.writeId) };
+  const object = isCurrent ? ufs : sealed(ufs, ufs.writeId);
+  const isPrivate =
+    file !== undefined &&
+    !mayLearnObjectPath(metastore, user, file, ufs.path) &&
+    clusterOf(metastore)!.version >= 18;
+  const path = isPrivate ? sealPath(keyring, ufs) : ufs.path;
+  return { ...layout, segments, ufs: { ...object, path } };
 }
 
 /** Adds read tokens to a layout. The caller must have checked read permission. */

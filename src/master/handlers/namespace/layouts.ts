@@ -7,7 +7,7 @@ import { noteServerWait } from "../../../lib/waits.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
 import { viewerOf } from "../../lineage/visibility.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
-import { primaryLinkOf, inodeOf, may, pathOf } from "../../state/core/queries.ts";
+import { primaryLinkOf, inodeOf, may } from "../../state/core/queries.ts";
 import {
   existingInode,
   layoutsOf,
@@ -16,7 +16,7 @@ import {
   readBarrier,
   waitForUfs,
 } from "../context.ts";
-import { requireOpenable, requireReadable } from "../../auth/read-permissions.ts";
+import { describeFile, requireOpenable, requireReadable } from "../../auth/read-permissions.ts";
 import { visibleLayout, withReadTokens } from "../access/block-tokens.ts";
 import { ordinaryUserOf } from "../../../security/principal.ts";
 import { leaseBarrier } from "../lease-barrier.ts";
@@ -112,7 +112,7 @@ export function serveLayouts(server: MasterServer, parts: MasterParts): void {
       if (attemptTimeoutMs !== undefined) return { appliedIndex: readAtIndex, layout, waitsFor };
       // Throw instead of returning the incomplete layout, because a caller that did not set
       // `attemptTimeoutMs` assumes that any returned layout is readable.
-      const file = quoted(pathOf(metastore, inode) ?? "");
+      const file = describeFile(metastore, caller, inode);
       throw new WeirError("DeadlineExceeded", `Cannot read ${file} yet: ${waitsFor}`);
     }
   });
@@ -136,6 +136,8 @@ async function syncChangedFile(
   const { metastore, logger } = parts;
   const link = primaryLinkOf(metastore, inode);
   if (link === undefined) return;
+  // The reader may know only another hard link.
+  const file = inodeOf(metastore, inode)?.nlink === 1 ? quoted(link.name) : `inode ${inode}`;
   const { observer } = await parts.leader(signal);
   try {
     await waitForUfs(parts, signal, observer.syncName(link.parent, link.name, signal));
@@ -148,9 +150,6 @@ async function syncChangedFile(
     );
   }
   if (primaryLinkOf(metastore, inode) === undefined) {
-    throw new WeirError(
-      "NotFound",
-      `Cannot read ${quoted(link.name)}: it no longer exists in the UFS`,
-    );
+    throw new WeirError("NotFound", `Cannot read ${file}: it no longer exists in the UFS`);
   }
 }

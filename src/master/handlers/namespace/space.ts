@@ -1,17 +1,16 @@
 /** RPC handlers that report capacity and usage, and free cached data. */
 import { WeirError } from "../../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../../lib/ids.ts";
-import { quoted } from "../../../lib/truncate-text.ts";
 import { permission } from "../../../rpc/inode-rules/access.ts";
 import { masterApi } from "../../../rpc/protocol/master-api.ts";
-import type { WriteType } from "../../../rpc/protocol/namespace.ts";
-import { inodeCount, inodeOf, pathOf, mountOf, workersOf } from "../../state/core/queries.ts";
+import type { Actor, WriteType } from "../../../rpc/protocol/namespace.ts";
+import { inodeCount, inodeOf, mountOf, workersOf } from "../../state/core/queries.ts";
 import { garbageSize } from "../../gc/garbage-size.ts";
 import { tightestQuotas } from "../../state/policies/quotas.ts";
 import { surplusReplicas } from "../../replication/target-replicas.ts";
 import { existingInode, type MasterParts, type MasterServer, readBarrier } from "../context.ts";
 import { dropReplicas, dropUnlessSilent } from "../../replication/cached-replicas.ts";
-import { requireReachable, requireAccess } from "../../auth/read-permissions.ts";
+import { describeFile, requireReachable, requireAccess } from "../../auth/read-permissions.ts";
 import { nearestValue } from "../../state/core/path-policies.ts";
 import { isPersisted } from "../../state/core/file-states.ts";
 import { loadAttributes } from "./loading.ts";
@@ -26,7 +25,7 @@ export function serveSpace(server: MasterServer, parts: MasterParts): void {
     if (caller !== "superuser") await loadAttributes(parts, [inode], signal);
     const node = existingInode(metastore, inode);
     requireAccess(metastore, caller, node, permission.write, `Cannot free inode ${inode}`);
-    const blockFiles = await dropCached(parts, inode, signal);
+    const blockFiles = await dropCached(parts, caller, inode, signal);
     return { blockFiles };
   });
 
@@ -51,6 +50,7 @@ export function serveSpace(server: MasterServer, parts: MasterParts): void {
 /** Drops a file's surplus cached replicas and returns how many were dropped. */
 async function dropCached(
   parts: MasterParts,
+  caller: Actor,
   inode: InodeId,
   signal: AbortSignal,
 ): Promise<number> {
@@ -60,7 +60,7 @@ async function dropCached(
   if (!isPersisted(file)) {
     throw new WeirError(
       "InvalidArgument",
-      `Cannot free ${quoted(pathOf(metastore, inode) ?? "")}: its content is not in the UFS yet`,
+      `Cannot free ${describeFile(metastore, caller, inode)}: its content is not in the UFS yet`,
     );
   }
   const leader = await parts.leader(signal);

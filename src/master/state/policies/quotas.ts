@@ -11,7 +11,7 @@ import { type Context, refuse } from "../context/context.ts";
 import type { InodeId } from "../../../lib/ids.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import { bitOf, ownPolicy } from "../core/path-policies.ts";
-import { ancestorsOf, inodeOf, pathOf } from "../core/queries.ts";
+import { ancestorsOf, inodeOf, mayReach, pathOf, primaryLinkOf } from "../core/queries.ts";
 import type { Inode, Link } from "../core/model.ts";
 import { unlinkedUsageOf, unlinkedWeightOf } from "../context/unlinked-usage.ts";
 import { noUsage } from "../core/usage.ts";
@@ -24,9 +24,17 @@ export function requireQuotas(context: Context, since: LedgerMark): void {
   for (const { directory, quota, total, change } of context.usage.grownSince(since)) {
     const violation = excess(quota, total, change, unlinkedUsageOf(context.state, directory));
     if (violation === undefined) continue;
-    const path = pathOf(context.state, directory) ?? "";
-    refuse("QuotaExceeded", `the quota of "${path}" is ${violation}`);
+    refuse("QuotaExceeded", `the quota of ${describe(context, directory)} is ${violation}`);
   }
+}
+
+/** A file is charged to the directory of its first hard link, which its writer may be unable to reach. */
+function describe({ state, caller, clusterVersion }: Context, directory: InodeId): string {
+  const link = primaryLinkOf(state, directory);
+  const isPrivate = link !== undefined && caller !== "superuser" && !mayReach(state, link, caller);
+  return isPrivate && clusterVersion >= 18
+    ? "a private directory"
+    : `"${pathOf(state, directory) ?? ""}"`;
 }
 
 /** Fails with `QuotaExceeded` unless a new tree fits the quota of the directory it replaces. */
@@ -49,10 +57,7 @@ export function requireRoom(
   const total = { ...used, bytes: used.bytes + change.bytes, files: used.files + change.files };
   const violation = excess(quota, total, change, unlinkedUsageOf(context.state, directory));
   if (violation === undefined) return;
-  refuse(
-    "QuotaExceeded",
-    `the quota of "${pathOf(context.state, directory) ?? ""}" is ${violation}`,
-  );
+  refuse("QuotaExceeded", `the quota of ${describe(context, directory)} is ${violation}`);
 }
 
 /** Returns the `lastQuotas` for an inode that is about to lose its only link. */

@@ -67,6 +67,8 @@ export interface Placement {
   readonly isExpedited?: boolean;
   /** Cancels the task. If it was already sent, `run` still waits for the worker's result. */
   readonly cancel?: AbortSignal;
+  /** Brings the task up to date when it is sent, which can be long after it was queued. */
+  readonly refresh?: (task: Task) => Task;
 }
 
 interface Queued {
@@ -455,7 +457,7 @@ export class TaskDispatcher {
         cancelled: queued.placement.cancel?.aborted === true,
       });
     }
-    poll.answer(tasks.map(({ task }) => task));
+    poll.answer(tasks.map(({ task, placement }) => placement.refresh?.(task) ?? task));
   }
 
   #hasSlotForMount({ poll, mounts }: Load, queued: Queued): boolean {

@@ -15,6 +15,7 @@ import { lru } from "../../lib/collections/lru.ts";
 import {
   type CtimeRecord,
   emptyRecord,
+  isOwnCtime,
   type LocalVersion,
   localVersionOf,
   mergeRecords,
@@ -27,6 +28,7 @@ import {
   fingerprintOf,
   type Found,
   hasLinks,
+  hostFileOf,
   hostOf,
   isTouchedSince,
   type Place,
@@ -38,6 +40,7 @@ const maxFiles = 50_000;
 const maxOthers = 1000;
 /** The longest tick of the kernel's clock for file times. */
 const tickNs = 10_000_000n;
+const secondNs = 1_000_000_000n;
 
 interface Entry {
   record: CtimeRecord;
@@ -51,7 +54,8 @@ interface Entry {
 interface Present {
   readonly name: string;
   readonly fingerprint: string;
-  readonly hasLinks: boolean;
+  /** Set if it has several links. */
+  readonly hostFile: string | undefined;
 }
 
 /** Why a local file has a later ctime than the known one. */
@@ -110,13 +114,16 @@ class OwnChanges {
       (each): each is Changed => each !== undefined && (each.getsLink ?? hasLinks(each.stat)),
     );
     if (linked.length === 0) return step();
+    const startMs = systemClock.monotonicMs();
     const result = step();
     // A step that fails may have changed the ctime too.
     const ended = Promise.allSettled([result]);
     await Promise.all(
       linked.map(async (changed) => {
         const { file } = versionOf(changed.stat);
-        const recorded = ended.then(() => this.#record(changed));
+        const recorded = ended.then(([{ status }]) =>
+          this.#record(changed, status === "fulfilled" ? startMs : undefined),
+        );
         const all = Promise.allSettled([this.#running.get(file), recorded]);
         this.#running.set(file, all);
         await all;
@@ -149,24 +156,30 @@ class OwnChanges {
     this.#note(file, { outsideNs: String(ctimeNs) });
   }
 
-  /** Explains the ctime of the fingerprint `now`, for which `isTouchedSince(known, now)` holds. */
-  async examine({ known, now }: { known: string; now: string }): Promise<CtimeVerdict> {
+  /** Explains the ctime of a file for which `isTouchedSince(known, now.fingerprint)` holds. */
+  async examine(
+    known: string,
+    now: { readonly fingerprint: string; readonly hostFile?: string | undefined },
+  ): Promise<CtimeVerdict> {
     const before = localVersionOf(known)!;
     // Another task may have caused that ctime, and is about to record it.
     await this.#running.get(before.file);
     const { record, storedOutsideNs = 0n } = this.#entries.get(before.file) ?? {};
-    const ownNs = ownCtimeOf(record, before);
-    const hasOwnChange = ownNs > before.ctimeNs;
-    if (localVersionOf(now)!.ctimeNs <= ownNs) return { cause: "weir", hasOwnChange };
-    return { cause: storedOutsideNs > ownNs ? "outside" : "unrecorded", hasOwnChange };
+    const isOwn = (ctimeNs: bigint) =>
+      ctimeNs <= before.ctimeNs || isOwnCtime(record, before, { ctimeNs, hostFile: now.hostFile });
+    const hasOwnChange = ownCtimeOf(record, before) > before.ctimeNs;
+    const { ctimeNs } = localVersionOf(now.fingerprint)!;
+    if (isOwn(ctimeNs)) return { cause: "weir", hasOwnChange };
+    const isStored = storedOutsideNs >= ctimeNs || !isOwn(storedOutsideNs);
+    return { cause: isStored ? "outside" : "unrecorded", hasOwnChange };
   }
 
   /** Returns whether removing or replacing this name could destroy bytes that the version `known` lacks. */
   async mayLoseRewrite(present: Present, known: string, { isExact }: CtimeCondition) {
     const now = present.fingerprint;
     if (isExact !== true || !isTouchedSince(known, now)) return false;
-    if ((await this.examine({ known, now })).cause === "weir") return false;
-    if (!present.hasLinks) return true;
+    if ((await this.examine(known, present)).cause === "weir") return false;
+    if (present.hostFile === undefined) return true;
     const { file } = localVersionOf(now)!;
     // A running change may be the removal of the other name.
     if (this.#running.has(file)) return true;
@@ -174,7 +187,8 @@ class OwnChanges {
     return entry.record.hasLostName || (entry.exemptName ??= present.name) !== present.name;
   }
 
-  async #record(changed: Changed): Promise<void> {
+  /** `startMs` is given if the change has succeeded. */
+  async #record(changed: Changed, startMs: number | undefined): Promise<void> {
     const before = versionOf(changed.stat);
     const statAt = async (host: Buffer | undefined) => {
       const stat = host && (await lstat(host, { bigint: true }).catch(() => undefined));
@@ -184,8 +198,15 @@ class OwnChanges {
     const moved = await statAt(changed.movedTo);
     const stayed = moved === undefined ? await statAt(hostOf(changed)) : undefined;
     const after = moved ?? stayed;
-    const toNs = String(after?.ctimeNs ?? (await nowNs(changed.anchor)));
-    const span = { version: (after ?? before).version, fromNs: String(before.ctimeNs), toNs };
+    const toNs = after?.ctimeNs ?? (await nowNs(changed.anchor));
+    const lastNs = startMs === undefined ? before.ctimeNs : diskTimeAt(startMs, toNs);
+    const span = {
+      version: (after ?? before).version,
+      fromNs: String(before.ctimeNs),
+      toNs: String(toNs),
+      lastNs: after === undefined ? String(lastNs) : undefined,
+      hostFile: hostFileOf(changed.stat),
+    };
     this.#note(before.file, { spans: [span], hasLostName: stayed === undefined });
   }
 
@@ -207,7 +228,15 @@ export const ownChanges = new OwnChanges();
 
 /** Returns the argument of `mayLoseRewrite` for a file of the UFS `uri`. */
 export function presentOf(uri: string, { path, stat }: Found): Present {
-  return { name: `${uri}/${path}`, fingerprint: fingerprintOf(stat), hasLinks: hasLinks(stat) };
+  const hostFile = hasLinks(stat) ? hostFileOf(stat) : undefined;
+  return { name: `${uri}/${path}`, fingerprint: fingerprintOf(stat), hostFile };
+}
+
+/** Returns the earliest time that a disk may have had at `startMs`, if it has just shown `shownNs`. */
+function diskTimeAt(startMs: number, shownNs: bigint): bigint {
+  const tookNs = BigInt(Math.ceil(systemClock.monotonicMs() - startMs)) * 1_000_000n;
+  // Some file systems keep only whole seconds.
+  return shownNs - tookNs - (shownNs % secondNs === 0n ? secondNs : 2n * tickNs);
 }
 
 function versionOf(stat: BigIntStats): LocalVersion {

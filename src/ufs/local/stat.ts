@@ -32,6 +32,11 @@ export function hasLinks(stat: BigIntStats): boolean {
   return stat.isFile() && stat.nlink > 1n;
 }
 
+/** Identifies a file on this machine. */
+export function hostFileOf(stat: BigIntStats): string {
+  return `${stat.dev}-${stat.ino}`;
+}
+
 /** Returns the status of an entry in an open directory, or undefined if it is missing. */
 export async function entryOf(anchor: Anchor, name: string): Promise<UfsStat | undefined> {
   const host = anchor.child(name);
@@ -69,9 +74,7 @@ function toStat(stat: BigIntStats, target: string | undefined): UfsStat {
     target,
     ...(stat.isDirectory() ? { directoryId: `${stat.ino}-${stat.birthtimeNs}` } : {}),
     ...(holes > 0 ? { holes } : {}),
-    ...(hasLinks(stat)
-      ? { hostFile: `${stat.dev}-${stat.ino}`, linkCount: Number(stat.nlink) }
-      : {}),
+    ...(hasLinks(stat) ? { hostFile: hostFileOf(stat), linkCount: Number(stat.nlink) } : {}),
   };
 }
 

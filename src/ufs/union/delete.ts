@@ -125,7 +125,7 @@ function mayHideRewrite({ layer, stat }: VisibleEntry, path: string, removal: Fi
   const present = {
     name: `${layer.ufs.uri}/${path}`,
     fingerprint: unionFingerprint(layer, stat.fingerprint),
-    hasLinks: stat.hostFile !== undefined,
+    hostFile: stat.hostFile,
   };
   return ownChanges.mayLoseRewrite(present, removal.fingerprint ?? "", removal);
 }

@@ -29,7 +29,7 @@ import { keepingTouch, withOwnChanges } from "./change-times.ts";
 import { isRewritten, withExpectedTimes } from "./found-versions.ts";
 
 /** The fingerprints that this process's updates have left. A task may run twice, and must know its own. */
-const ownResults = lru<string, boolean>(1000);
+const ownResults = lru<string, boolean>(10_000);
 
 /** Changes the properties of an object or marker, unless another program has replaced it. */
 export async function setProperties(
@@ -160,13 +160,11 @@ async function ctimeBefore(
   if (isBase && patch.xattrs === undefined && baseRights && areSameRights(baseRights, seen))
     return { known, isVoid: true };
   if (!isBase && !(hasMtime && areOfOneFile(known, seen.fingerprint))) return {};
-  // An earlier attempt has changed the ctime, and perhaps the mtime. Without one, `cp -p` may have set the
-  // same attributes. The masters note attempts only since they keep records.
+  // An earlier attempt may have changed the ctime, and perhaps the mtime. But `cp -p` may have set the same
+  // attributes, or rewritten the file since, and only the process that made the attempt can tell. Any other
+  // takes the ctime for an outside change, if the masters keep records: that risks a conflict, and no data.
   const isRetry =
-    base!.updateOp !== undefined ||
-    ownResults.has(seen.fingerprint) ||
-    base!.uploads.length > 0 ||
-    !attempt.reportsCtimes;
+    ownResults.has(seen.fingerprint) || base!.uploads.length > 0 || !attempt.reportsCtimes;
   const retimed = withChangeTimeOf(known, seen.fingerprint);
   return { known: await withOwnChanges(attempt, { known: retimed, seen }, { isDone: isRetry }) };
 }

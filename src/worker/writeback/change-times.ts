@@ -10,6 +10,7 @@ import {
   isTouchedSince,
   withChangeTimeOf,
 } from "../../ufs/local/stat.ts";
+import { splitPath } from "../../ufs/paths.ts";
 import type { CtimeCondition, UnderFileSystem } from "../../ufs/types.ts";
 import type { UfsStat } from "../../ufs/entries.ts";
 
@@ -49,12 +50,12 @@ export async function mayHideRewrite(
   const [known, now] = [base.object!.fingerprint, seen.fingerprint];
   if (!isTouchedSince(known, now)) return false;
   if (base.observed?.some((each) => each.fingerprint === now) === true) return false;
-  const hasLinks = seen.hostFile !== undefined;
+  const { hostFile } = seen;
   // In a retry, the other hard link may be the hidden one that an earlier attempt has made.
-  if (isInPlace && hasLinks && base.uploads.length === 0)
-    return (await ownChanges.examine({ known, now })).cause !== "weir";
+  if (isInPlace && hostFile !== undefined && base.uploads.length === 0)
+    return (await ownChanges.examine(known, seen)).cause !== "weir";
   const name = `${layeringOf(ufs).holderOf(known).ufs?.uri}/${seen.path}`;
-  return ownChanges.mayLoseRewrite({ name, fingerprint: now, hasLinks }, known, { isExact: true });
+  return ownChanges.mayLoseRewrite({ name, fingerprint: now, hostFile }, known, { isExact: true });
 }
 
 /** Call when an operation finds the file of `base` at a hidden path, where it keeps no bytes for long. */
@@ -66,13 +67,27 @@ export function noteHidden(base: BaseVersion | undefined): void {
 export async function withRecordedChanges({ known, seen }: Before): Promise<string | undefined> {
   const now = seen.fingerprint;
   if (known === undefined || !isTouchedSince(known, now)) return known;
-  return (await ownChanges.examine({ known, now })).cause === "weir" ? now : known;
+  return (await ownChanges.examine(known, seen)).cause === "weir" ? now : known;
+}
+
+/**
+ * Returns whether the rename or link that has given a local file its name may have caused its ctime. That
+ * call has stamped the directory too, so a file that is younger than its directory was touched afterwards.
+ */
+export async function mayHaveCtimeOfName(ufs: UnderFileSystem, seen: Seen): Promise<boolean> {
+  const fileSec = changeSecondsOf(seen.fingerprint);
+  if (fileSec === undefined) return true;
+  const layer = layeringOf(ufs).holderOf(seen.fingerprint).ufs;
+  const directory = await layer?.stat(splitPath(seen.path).parent);
+  const directorySec = changeSecondsOf(directory?.fingerprint ?? "") ?? -Infinity;
+  // The kernel reads its clock for each of the two, and some file systems keep only whole seconds.
+  return fileSec <= directorySec + 1;
 }
 
 /**
  * Like `withRecordedChanges`, before a change that destroys no bytes. Pass the result to `keepingTouch`.
  *
- * With `isDone`, the change is there already, so an attempt whose result was lost has made it. The ctime
+ * With `isDone`, an attempt whose result was lost has made the change, and may have left this ctime. It
  * then passes for Weir's, unless that attempt would have left a record. This relies on the masters: another
  * program rewrites the file, Weir renames it, and the worker crashes. Nothing on the disk shows the rewrite any
  * more. So an attempt that cannot explain a ctime changes nothing until the masters have stored that fact.
@@ -85,7 +100,7 @@ export async function withOwnChanges(
 ): Promise<string | undefined> {
   const now = seen.fingerprint;
   if (known === undefined || !isTouchedSince(known, now)) return known;
-  const { cause, hasOwnChange } = await ownChanges.examine({ known, now });
+  const { cause, hasOwnChange } = await ownChanges.examine(known, seen);
   if (cause !== "unrecorded") return cause === "weir" ? now : known;
   if (isDone) return seen.hostFile === undefined || !hasOwnChange ? now : known;
   if (reportsCtimes !== true) return known;

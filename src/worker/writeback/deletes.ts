@@ -8,6 +8,7 @@ import { type ActionContext, type ActionOf, type Outcome, skipped } from "./acti
 import {
   ctimeConditionOf,
   keepingTouch,
+  mayHaveCtimeOfName,
   mayHideRewrite,
   noteHidden,
   withOwnChanges,
@@ -51,14 +52,15 @@ export async function deleteEntry(
 
 /** Returns a function that reports the ctime that a file has after the removal of a further hard link. */
 async function beforeUnlink(
-  { checks, attempt }: ActionContext,
+  { ufs, checks, attempt }: ActionContext,
   path: string,
   base: BaseVersion,
 ): Promise<() => Promise<Outcome>> {
   const { path: primaryPath, fingerprint: known } = base.linkTo!;
   const seen = await checks.statSourceWithMetadata(path, base);
   // An attempt whose result was lost has made the link.
-  const isUnconfirmed = seen !== undefined && base.linked !== undefined;
+  const isUnconfirmed =
+    seen !== undefined && base.linked !== undefined && (await mayHaveCtimeOfName(ufs, seen));
   const own = isUnconfirmed
     ? await withOwnChanges(attempt, { known, seen }, { isDone: true })
     : seen && (await withRecordedChanges({ known, seen }));

@@ -7,6 +7,7 @@ import type { Seen } from "./base-checks.ts";
 import {
   isAliasOf,
   keepingTouch,
+  mayHaveCtimeOfName,
   mayHideRewrite,
   noteHidden,
   withOwnChanges,
@@ -102,7 +103,8 @@ export async function renameFile(
   if (!isTargetOurs) return { ...done, stored: base?.object };
   const moved = await afterRename(context, action, withExpectedTimes(target, base));
   if (done.movedToUnlinkedPath) noteHidden(targetBase);
-  return { ...done, ...(await touchesOf(context, action, target, { isDone: true }))(moved) };
+  const isDone = await mayHaveCtimeOfName(ufs, target);
+  return { ...done, ...(await touchesOf(context, action, target, { isDone }))(moved) };
 }
 
 /** Returns a function that applies `keepingTouch` to both fingerprints in the outcome of a rename. */

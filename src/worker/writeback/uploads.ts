@@ -13,7 +13,13 @@ import type { ByteRange, Expected } from "../../ufs/types.ts";
 import type { UfsStat } from "../../ufs/entries.ts";
 import type { ReadObject } from "../read/layout-source.ts";
 import type { Seen } from "./base-checks.ts";
-import { ctimeConditionOf, keepingTouch, mayHideRewrite, withOwnChanges } from "./change-times.ts";
+import {
+  ctimeConditionOf,
+  keepingTouch,
+  mayHaveCtimeOfName,
+  mayHideRewrite,
+  withOwnChanges,
+} from "./change-times.ts";
 import { outsideRights, hasRightsInMetadata } from "./rights-checks.ts";
 import { pickRights, type Rights } from "../../rpc/inode-rules/rights.ts";
 import { conflictError, requireMetadata } from "../../ufs/conditions.ts";
@@ -148,8 +154,9 @@ async function linkToPrimary(
     rights: pickRights(primary),
   });
   const isLinked = seen?.hostFile !== undefined && seen.hostFile === primary.hostFile;
+  const isDone = isLinked && (await mayHaveCtimeOfName(ufs, seen));
   const before = {
-    known: await withOwnChanges(attempt, { known, seen: primary }, { isDone: isLinked }),
+    known: await withOwnChanges(attempt, { known, seen: primary }, { isDone }),
     seen: primary,
   };
   if (isLinked) return outcomeOf(keepingTouch(before, primary.fingerprint)!);

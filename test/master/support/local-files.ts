@@ -28,6 +28,8 @@ interface Current {
   runs: number;
   /** A lost result also takes the worker's memory with it. */
   crashes: boolean;
+  /** Called between the two runs of a task. */
+  beforeRetry: (() => Promise<void>) | undefined;
   /** Called when an upload has read its last byte. */
   onUploaded: (() => Promise<void>) | undefined;
 }
@@ -88,9 +90,10 @@ export function useLocalFiles(isUnion: boolean) {
       ? new UnionFileSystem({ uri: "union", layers, writeLayer: layerNames[0] })
       : layers[0]!.ufs;
     t.world = new World(seededRandom(1), { real: t.ufs, isUnion });
-    [t.runs, t.crashes, t.onUploaded] = [1, false, undefined];
+    [t.runs, t.crashes, t.onUploaded, t.beforeRetry] = [1, false, undefined, undefined];
     t.world.execute = (task, run) => {
-      const again = () => {
+      const again = async () => {
+        if (task.kind === "writebackOp") await t.beforeRetry?.();
         if (t.crashes) ownChanges.clear();
         if (task.kind === "writebackOp") noteAttempts(task);
         return run();

@@ -4,6 +4,7 @@
  */
 import assert from "node:assert/strict";
 import * as fs from "node:fs/promises";
+import { setTimeout as sleep } from "node:timers/promises";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import { nextCtime } from "../../support/ctime.ts";
@@ -153,6 +154,22 @@ for (const isUnion of [false, true]) {
           assert.equal(versionOf(name), 2);
         });
       }
+    }
+
+    for (const what of ["a chmod", "a rename", ...(isUnion ? [] : ["a new link"])]) {
+      it(`notices a rewrite between ${what} whose result is lost and its retry`, async () => {
+        const name = await ownChanges[what]!();
+        [t.runs, t.crashes] = [2, true];
+        t.beforeRetry = async () => {
+          t.beforeRetry = undefined;
+          // A ctime within a second of the directory's passes for that of the new name.
+          if (what !== "a chmod") await sleep(1100);
+          await fill(name, theirs);
+        };
+        await t.world.settle();
+        await sync();
+        assert.equal(versionOf(name), 2);
+      });
     }
 
     it("notices a rewrite that has set the mode of a queued chmod", async () => {

@@ -143,6 +143,26 @@ for (const isUnion of [false, true]) {
         });
       }
 
+      it("counts on no other link while a delete that a crash has ended awaits its retry", async () => {
+        const ours = write("new");
+        await t.world.settle();
+        const { execute } = t.world;
+        let [isHidden, isOvertaken] = [false, false];
+        t.world.execute = async (task, run) => {
+          if (task.kind !== "writebackOp" || isOvertaken) return execute(task, run);
+          if (task.action.kind === "rename")
+            return execute(task, run).finally(() => (isOvertaken = true));
+          if (!isHidden) await execute(task, run).then(() => ownChanges.clear());
+          isHidden = true;
+          return { kind: "failed", taskId: task.taskId, code: "Cancelled", message: "crashed" };
+        };
+        unlink("a");
+        await t.world.runUntil(() => isHidden);
+        await fill("b", theirs);
+        rename("new", "b");
+        await expect({ b: theirs, "b~": ours, c: theirs }, ["copy"]);
+      });
+
       it("leaves no record in the UFS", async () => {
         for (const name of names) unlink(name);
         await expect({});

@@ -4,6 +4,7 @@ import * as fs from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { InodeId } from "../../../src/lib/ids.ts";
+import { emptyRecord, localVersionOf } from "../../../src/lib/own-ctimes.ts";
 import { unlinkedPath } from "../../../src/lib/reserved-names.ts";
 import { LocalFileSystem } from "../../../src/ufs/local/local.ts";
 import { ownChanges } from "../../../src/ufs/local/own-changes.ts";
@@ -100,6 +101,29 @@ describe("the records of a local file with hard links", function () {
     for (const name of names.slice(1)) await remove(name);
     ownChanges.clear();
     assert.equal((await remove("a")).isChanged, true);
+  });
+
+  for (const others of [0, 1]) {
+    it(`of a clone do not cover the rewrite of a file with ${others} other names`, async () => {
+      for (const name of names.slice(1 + others)) await remove(name);
+      if (others > 0) await hide("b");
+      await fill("a", "new");
+      const { file, version, ctimeNs } = localVersionOf(fingerprint)!;
+      const toNs = (await fs.stat(host("a"), { bigint: true })).ctimeNs + 1_000_000_000n;
+      const span = { version, fromNs: String(ctimeNs), toNs: String(toNs), hostFile: "0-0" };
+      ownChanges.adopt([{ ...emptyRecord(file), spans: [span] }]);
+      assert.equal((await hide("a")).isChanged, true);
+    });
+  }
+
+  it("still hold when the disk has got another device number", async () => {
+    for (const name of names.slice(2)) await remove(name);
+    const [record] = ownChanges.report([], []);
+    ownChanges.clear();
+    const spans = record!.spans.map((span) => ({ ...span, hostFile: "0-0" }));
+    ownChanges.adopt([{ ...record!, spans }]);
+    for (const name of ["b", "a"]) await remove(name);
+    assert.deepEqual(await all(), []);
   });
 
   it("are not made for a file with one link", async () => {

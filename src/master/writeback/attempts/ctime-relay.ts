@@ -7,8 +7,14 @@
  */
 import { batchesOf } from "../../../lib/collections/batches.ts";
 import type { WorkerId } from "../../../lib/ids.ts";
+import { type CtimeRecord, emptyRecord } from "../../../lib/own-ctimes.ts";
 import { anyLayer } from "../../../lib/ufs-capabilities.ts";
-import { actionsOf, basesOf, localFilesOf } from "../../../rpc/protocol/worker/local-files.ts";
+import {
+  actionsOf,
+  basesOf,
+  localFilesOf,
+  removalsOf,
+} from "../../../rpc/protocol/worker/local-files.ts";
 import type { TaskResult } from "../../../rpc/protocol/worker/task-results.ts";
 import type { UfsAction } from "../../../rpc/protocol/worker/ufs-actions.ts";
 import type { LeaderContext } from "../../runtime/leader-loop.ts";
@@ -33,22 +39,53 @@ export async function runWriteback(
   placement: Placement,
   { isUnpinned = false } = {},
 ): Promise<TaskResult> {
-  const { reader, dispatcher, propose, leaderTerm } = options;
+  const { reader, dispatcher, leaderTerm } = options;
   const isLocal = anyLayer(mountOf(reader, task.mount.id), (can) => can.hasCtimeFingerprint);
   if (!isLocal || clusterOf(reader)!.version < 18)
     return dispatcher.run(task, placement, leaderTerm.signal);
-  const ctimes = localFilesOf(task).flatMap((file) => ctimeRecordOf(reader, file) ?? []);
+  const firstRemovals = removalsOf(task)
+    .filter((each) => each.hasUnknownLinks)
+    .filter(({ file }) => ctimeRecordOf(reader, file)?.firstRemoval === undefined)
+    .map(({ file, op }) => ({ ...emptyRecord(file), firstRemoval: op }));
+  if (firstRemovals.length > 0) await store(options, firstRemovals);
+  const ctimes = recordsFor(options, task);
   const isPinned = !isUnpinned && (ctimes.length > 0 || actionsOf(task).some(mayChangeLinks));
   const only = isPinned ? workerForLinks(options, task) : undefined;
+  // While the task waits for a slot, another may change its file, and the worker may then be restarted.
+  const refresh: Placement["refresh"] = ({ taskId }) => ({
+    ...task,
+    taskId,
+    ctimes: recordsFor(options, task),
+  });
   const result = await dispatcher.run(
     { ...task, ctimes },
-    only === undefined ? placement : { ...placement, only, prefer: [] },
+    { ...placement, refresh, ...(only !== undefined && { only, prefer: [] }) },
     leaderTerm.signal,
   );
-  const reported = "ctimes" in result ? result.ctimes : undefined;
-  for (const records of batchesOf(reported ?? [], recordsPerEntry))
-    await propose([{ kind: "recordCtimes", records }], leaderTerm.signal);
+  if ("ctimes" in result && result.ctimes !== undefined) await store(options, result.ctimes);
   return result;
+}
+
+async function store({ propose, leaderTerm }: Options, all: readonly CtimeRecord[]): Promise<void> {
+  for (const records of batchesOf(all, recordsPerEntry))
+    await propose([{ kind: "recordCtimes", records }], leaderTerm.signal);
+}
+
+/**
+ * Returns the stored records of a task's files. Only a file's first removal may count on its other links.
+ *
+ * A worker moves the name `a` to a hidden path, and crashes before it reports that. Another program rewrites
+ * the file. The delete of `b` then comes before the retry, and sees a second link that seems to keep the new
+ * bytes. But that is the hidden one.
+ */
+function recordsFor({ reader }: Options, task: WritebackTask): CtimeRecord[] {
+  const removals = Map.groupBy(removalsOf(task), ({ file }) => file);
+  return localFilesOf(task).flatMap((file) => {
+    const record = ctimeRecordOf(reader, file);
+    if (record?.firstRemoval === undefined) return record ?? [];
+    const isLater = removals.get(file)?.some(({ op }) => op !== record.firstRemoval) === true;
+    return isLater ? { ...record, hasLostName: true } : record;
+  });
 }
 
 function mayChangeLinks(action: UfsAction): boolean {

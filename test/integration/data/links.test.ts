@@ -102,6 +102,14 @@ describe("Symbolic links in loads, pins and sizes", function () {
         assert.deepEqual([below.done, below.processedBytes], [1, 40]);
       });
 
+      it("a load fails if its pattern matches only directories, and says what to append", async () => {
+        const pattern = `/${name}/snap*/b`;
+        const { status, stderr } = await weir(cluster.configPath, "fs", "load", pattern);
+        assert.notEqual(status, 0);
+        assert.match(stderr, /matches no file.*append "\/\*\*"/s);
+        assert.equal((await json("fs", "load", `${pattern}/**`)).done, 2);
+      });
+
       it("du shows the targets apart from the tree's own size", async () => {
         type Line = Pick<DataJob, "skippedLinks"> & { bytes: number; linked: object };
         const [line] = await json<Line[]>("fs", "du", snapshot);
@@ -113,6 +121,14 @@ describe("Symbolic links in loads, pins and sizes", function () {
       });
     });
   }
+
+  it("a load succeeds if its pattern matches only a file with nothing to fetch", async () => {
+    await client.mkdir("/fresh", { mode: 0o755 });
+    await client.writeFile("/fresh/empty", Buffer.alloc(0));
+    await client.writeFile("/fresh/dirty", Buffer.from("x"), { writeType: "MUST_CACHE" });
+    for (const pattern of ["/fresh/e*", "/fresh/d*"])
+      assert.equal((await json("fs", "load", pattern)).done, 1);
+  });
 
   it("a load follows links into, out of and between data sets", async () => {
     await mount(

@@ -110,12 +110,22 @@ export async function followTreeOp(
   const current = await withProgress(context, output, taskOf(client, started), (progress) =>
     untilFinished(client, started, progress, context.interruption()),
   );
+  requireMatch(current);
   if (current.failed > 0 || (current.restored?.skipped ?? 0) > 0) context.setExitCode(1);
   printResult(output, dataJobOf(current), () =>
     current.work.kind === "restore"
       ? restoreText(current, current.work.job)
       : `${progressText(current)}\n${detailsText(current, { isDryRun: isDryRun(current.work) })}`,
   );
+}
+
+/** A warm-up of `models--*`, which are directories, must not look as if it had loaded their files. */
+function requireMatch({ work, matched, skippedLinks }: TreeOpInfo): void {
+  if (work.kind !== "data" || matched > 0 || skippedLinks !== undefined) return;
+  const { what, pattern } = work.job;
+  if (pattern === undefined || what === "free" || what === "persist") return;
+  const hint = pattern.endsWith("**") ? "" : '. Hint: for the files in directories, append "/**"';
+  throw new WeirError("NotFound", `Cannot ${what} anything: the pattern matches no file${hint}`);
 }
 
 /**

@@ -23,6 +23,7 @@ const form = new RegExp(`^(${name}/${name})(?:@(${reference}))?(?:/(.*))?$`, "s"
 
 /** Parses what follows `hf://`. Returns the reason if it is invalid. */
 export function parseHubAddress(text: string): HubAddress | string {
+  if (/^(?:huggingface|hf)\.co\//.test(text)) return `it must not name the host, ${expected}`;
   const [section = ""] = /^(?:models|datasets|spaces|buckets|kernels)\//.exec(text) ?? [];
   if (!["", "models/", "datasets/"].includes(section))
     return `only models and datasets can be mounted, ${expected}`;

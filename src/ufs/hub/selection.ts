@@ -1,5 +1,7 @@
 /** The mount options `include` and `exclude`, which choose the files of a repository. Pure. */
+import { WeirError } from "../../lib/errors.ts";
 import { compileGlob } from "../../lib/glob.ts";
+import { quoted } from "../../lib/truncate-text.ts";
 import { latin1Of, prefixesOf } from "../paths.ts";
 
 type Test = (path: string) => boolean;
@@ -15,6 +17,14 @@ export function selectionOf({ include, exclude }: Readonly<Record<string, string
 }
 
 function testOf(patterns = ""): Test | undefined {
+  // Split at its commas, `*.{json,txt}` would select nothing, unnoticed beside another glob.
+  if (/\{[^{},]*,[^{}]*\}/.test(patterns)) {
+    const reason = "braces are not expanded. Hint: write each glob in full, as in *.json,*.txt";
+    throw new WeirError(
+      "InvalidArgument",
+      `Cannot use the patterns ${quoted(patterns)}: ${reason}`,
+    );
+  }
   const globs = patterns
     .split(",")
     .map((each) => latin1Of(each.trim()))

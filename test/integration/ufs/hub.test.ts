@@ -98,6 +98,8 @@ describe("a mount of the Hugging Face Hub", function () {
     await weir("fs update-mount /formats -o include=*.json,*.safetensors");
     const names = "/formats/config.json\n/formats/model.safetensors\n";
     assert.equal(await weir("data-set files /formats"), names);
+    await weir("fs mount /twice hf://acme/formats -o include=*.json -o include=*.safetensors");
+    assert.equal(await weir("data-set files /twice"), names.replaceAll("formats", "twice"));
     await weir("fs update-mount /formats -o exclude=model.*");
     assert.equal(await weir("data-set files /formats"), "/formats/config.json\n");
     await fails("fs update-mount /formats --mutable", /always read-only and immutable/);

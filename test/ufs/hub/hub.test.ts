@@ -125,6 +125,7 @@ describe("a repository on the Hugging Face Hub", function () {
       assert.deepEqual(await chosen({ exclude: "*.bin,onnx/*,ü*" }), wanted);
       assert.deepEqual(await chosen({ include: "/config.json" }), ["config.json"]);
       await assert.rejects(open({ include: "[a" }), { code: "InvalidArgument" });
+      await assert.rejects(open({ include: "*.{json,txt},*.bin" }), /braces are not expanded/);
     });
 
     it("shows no name that leaves the repository, or that Weir reserves", async () => {
@@ -138,6 +139,7 @@ describe("a repository on the Hugging Face Hub", function () {
 
     it("names the cause of a failure", async () => {
       await assert.rejects(check({}, "hf://acme/typo"), /no model "acme\/typo", or it is private/);
+      await assert.rejects(check({}, "hf://huggingface.co/acme/tiny"), /must not name the host/);
       await assert.rejects(check({}, "hf://acme/tiny@team/next"), /no revision "team".*%2F/);
       await assert.rejects(keysOf(await open({}, "hf://acme/tiny/x")), /no such file or directory/);
       await assert.rejects(check({ token: "hf_typo" }), /does not accept the token/);

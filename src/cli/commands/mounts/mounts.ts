@@ -15,7 +15,7 @@ import { parsePath } from "../../paths.ts";
 import { layerChangesFrom, layersFrom, splitOptions, type LayerChangeFlags } from "./layers.ts";
 import { hubOptions } from "./hub-options.ts";
 import { selectionOptions } from "../../../lib/commit-files.ts";
-import { collectPairs, ufsOptions } from "./ufs-options.ts";
+import { collectPairs, collectUfsOptions, ufsOptions } from "./ufs-options.ts";
 import { redactUri } from "../../../lib/redact-uri.ts";
 import { ageText } from "../../../lib/units.ts";
 import { withProgress } from "../../progress/progress.ts";
@@ -355,7 +355,7 @@ function withUfsOptions(command: Command): Command {
     .option(
       "-o, --option <key=value>",
       "UFS option (repeatable); give credentials as @env:NAME or @file:PATH",
-      collectPairs,
+      collectUfsOptions,
     )
     .option(
       "--option-file <file>",

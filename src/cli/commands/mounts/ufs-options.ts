@@ -1,6 +1,7 @@
 /** Reads `key=value` UFS options from the command line, a file and the environment. */
 import { resolve } from "node:path";
 import { InvalidArgumentError } from "commander";
+import { selectionOptions } from "../../../lib/commit-files.ts";
 import { WeirError } from "../../../lib/errors.ts";
 import { readTextFile } from "../../../lib/user-text.ts";
 import type { CliContext } from "../../context.ts";
@@ -20,6 +21,17 @@ export function collectPairs(
   const pair = parsePair(text);
   if (pair === undefined) throw new InvalidArgumentError("expected key=value");
   return { ...before, [pair[0]]: pair[1] };
+}
+
+/** Like `collectPairs`, but repeated patterns add up, as those of `hf download` and rsync do. */
+export function collectUfsOptions(
+  text: string,
+  before: Readonly<Record<string, string>> = {},
+): Record<string, string> {
+  const all = collectPairs(text, before);
+  for (const key of selectionOptions)
+    if (key in before && text.startsWith(`${key}=`)) all[key] = `${before[key]},${all[key]}`;
+  return all;
 }
 
 /**

@@ -10,7 +10,7 @@ import { startGateway, type TestGateway } from "../../support/gateway.ts";
 import { LocalCluster } from "../../support/local-cluster.ts";
 import { SyntheticBucket } from "../../support/servers/synthetic-bucket.ts";
 import { configOfUser } from "../../support/users.ts";
-import { weir, weirJson } from "../support/weir-command.ts";
+import { weir, weirIn, weirJson } from "../support/weir-command.ts";
 
 /** test/client/monitoring/cache-survey.test.ts has larger trees. */
 const largeCount = Number(process.env["WEIR_TEST_FILES"] ?? 40_000);
@@ -72,6 +72,9 @@ describe("The cached percentage", function () {
     assert.equal(stdout, "/tree: 25% cached, 1.00 kB of 4.00 kB in 3 files\n");
     assert.deepEqual([await gate("/tree", "25%"), await gate("/tree", "25.1")], [0, 1]);
     assert.deepEqual([await gate("/tree", "101"), await gate("/missing", "1")], [64, 2]);
+    const fraction = await fs("cached", "/tree", "--wait", "0.95");
+    assert.match(fraction.stderr, /write 95, or 0\.95%/);
+    assert.deepEqual([fraction.status, await gate("/tree", "0.95%")], [64, 0]);
     const late = await fs("cached", "/tree", "--wait", "100", "--timeout", "1s");
     assert.deepEqual([late.status, late.stderr], [1, "100% is not reached\n"]);
     const waiting = cached("/tree", "--wait", "100");
@@ -157,6 +160,15 @@ describe("The cached percentage", function () {
       assert.deepEqual([bytes, unreadableDirectories, complete, reached], [1000, 1, false, false]);
     }
     assert.equal((await get("path=/mixed/closed")).status, 403);
+    const wait = ["fs", "cached", "/mixed", "--wait", "50", "--timeout", "0"];
+    const environment = { WEIR_PROGRESS: "0", WEIR_TOKEN: token };
+    const { status, stderr } = await weirIn({ environment }, [
+      ...wait,
+      "--config",
+      cluster.configPath,
+    ]);
+    assert.equal(status, 1);
+    assert.match(stderr, /^50% cannot be confirmed while you may not list/);
   });
 
   for (const immutable of [false, true]) {

@@ -141,6 +141,9 @@ describe("weir top [needs: fuse] [needs: root]", function () {
     );
     assert.doesNotMatch(await (await get(5002, "limit=1000")).text(), /secret|5001/);
     assert.equal((await get(5002, "path=/home/a/secret")).status, 403);
+    const environment = { WEIR_TOKEN: await tokenOf(5002) };
+    const command = ["top", "/home", "--window", "5min", "--config", world.cluster.configPath];
+    assert.match((await weirIn({ environment }, command)).stdout, /\(others\)\n.* user-5002\n/);
   });
 
   it("prints once into a pipe, and redraws a terminal until it is interrupted", async () => {

@@ -111,9 +111,12 @@ async function showLive(
   }
 }
 
-/** The cluster's names win over this machine's. Only an administrator may list them. */
+/** The cluster's names win over this machine's. Only an administrator may list them all. */
 async function userNames(client: WeirClient): Promise<Map<number, string>> {
-  const known = await client.users.list().catch(() => []);
+  const known = await client.users.list().catch(async () => {
+    const { name, user } = await client.users.whoami();
+    return user === undefined ? [] : [{ name, uid: user.uid }];
+  });
   return new Map([
     ...(await localUserNames()),
     ...known.map(({ uid, name }) => [uid, name] as const),

@@ -57,17 +57,28 @@ export function registerCached(command: AddCommand, context: CliContext): void {
         printResult(output, cachedDataOf(path, survey), () => linesOf(path, survey));
         if (survey.isReached !== false) return;
         context.setExitCode(1);
-        const isUnconfirmed = survey.isEstimate && survey.percent >= percent!;
-        const reason = isUnconfirmed ? "is not confirmed by an exact count yet" : "is not reached";
-        if (!output.json) printNotice(context.stderr, `${percent}% ${reason}`);
+        if (!output.json) printNotice(context.stderr, `${percent}% ${verdictOf(survey, percent!)}`);
       });
     });
 }
 
 function parsePercent(text: string): number {
   const value = /^\d+(\.\d+)? ?%?$/.test(text) ? Number.parseFloat(text) : Number.NaN;
+  // Whoever means 95 % by 0.95 would otherwise start a job on a cache that is almost empty.
+  if (value > 0 && value < 1 && !text.endsWith("%")) {
+    const meant = Number((100 * value).toPrecision(12));
+    throw new InvalidArgumentError(`expected a percentage: write ${meant}, or ${text.trim()}%`);
+  }
   if (value <= 100) return value;
   throw new InvalidArgumentError("expected a percentage from 0 to 100");
+}
+
+/** Says why a wait for `goal` percent has failed, although the survey may show that much. */
+function verdictOf(survey: CacheSurvey, goal: number): string {
+  if (survey.unreadableDirectories > 0)
+    return "cannot be confirmed while you may not list the whole tree";
+  const isUnconfirmed = survey.isEstimate && survey.percent >= goal;
+  return isUnconfirmed ? "is not confirmed by an exact count yet" : "is not reached";
 }
 
 function percentText({ percent, isEstimate, unlistedDirectories }: CacheSurvey): string {

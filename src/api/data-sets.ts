@@ -8,14 +8,16 @@ import type { DataSet } from "./schemas/data-sets.ts";
 export function generationsOf(list: GenerationList): DataSet {
   const { generations, runs, build, error } = list;
   return {
-    generations: generations.map((each) => ({
-      ...pick(each, "number", "name", "sealedAtMs", "files", "bytes", "skipped", "commit"),
-      isCurrent: each === generations.at(-1),
-      isClosed: each.isClosed,
-      source: each.source && { kind: each.source.kind, uri: redactUri(each.source.uri) },
-      readByJob: runs.find(({ first }) => first === each.first)?.lineage,
-      damage: each.damage && toApiMessage(each.damage.reason),
-    })),
+    generations: generations
+      .toSorted((a, b) => a.number - b.number)
+      .map((each) => ({
+        ...pick(each, "number", "name", "sealedAtMs", "files", "bytes", "skipped", "commit"),
+        isCurrent: each === generations.at(-1),
+        isClosed: each.isClosed,
+        source: each.source && { kind: each.source.kind, uri: redactUri(each.source.uri) },
+        readByJob: runs.find(({ first }) => first === each.first)?.lineage,
+        damage: each.damage && toApiMessage(each.damage.reason),
+      })),
     readers: readersOf(list).map((each) => ({ ...each, uids: [...each.uids] })),
     build: build && { files: build.files, error: build.error && toApiMessage(build.error) },
     error: error && toApiMessage(error),

@@ -20,7 +20,7 @@ import type { FileStatus } from "../../rpc/protocol/namespace.ts";
 import { PathOperations, type Paths } from "../paths.ts";
 import { FileList } from "./file-list.ts";
 
-/** A generation's number or name. */
+/** A generation's number, its name, or at least the first 7 digits of its commit. */
 export type GenerationRef = number | string;
 
 export type GenerationList = Infer<typeof masterApi.generations.response>;
@@ -274,6 +274,15 @@ export class DataSets extends PathOperations {
     const { generations } = await this.#list(root);
     const found = generationNamed(generations, `${wanted ?? currentName}`);
     if (found !== undefined) return found;
+    const isCommit = typeof wanted === "string" && /^[\da-f]{7,}$/.test(wanted);
+    const ofCommit = generations.filter(({ commit }) => isCommit && commit?.startsWith(wanted));
+    if (ofCommit.length === 1) return ofCommit[0]!;
+    // Other patterns make another generation from the same commit.
+    if (ofCommit.length > 1) {
+      const numbers = ofCommit.map(({ number }) => number).sort((a, b) => a - b);
+      const reason = `commit ${wanted} has the generations ${numbers.join(", ")}; give one of these numbers`;
+      throw new WeirError("InvalidArgument", `Cannot use ${quoted(path)}: ${reason}`);
+    }
     const what =
       wanted === undefined ? "generation yet" : `generation "${wanted}"; see weir data-set ls`;
     throw new WeirError("NotFound", `Cannot use ${quoted(path)}: it has no ${what}`);

@@ -1,10 +1,11 @@
 /** Recursive operations, which the masters run in the background even if the client exits. */
-import { WeirError } from "../../lib/errors.ts";
+import { hasCode, WeirError } from "../../lib/errors.ts";
 import { compileGlob } from "../../lib/glob.ts";
 import type { TreeOpId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { DataJob, TreeChange, TreeOpInfo } from "../../rpc/protocol/types/tree-ops.ts";
 import { isIndexed, rangeAt } from "../by-path/data-sets.ts";
+import { danglingLinkOn } from "../by-path/link-targets.ts";
 import { PathOperations } from "../paths.ts";
 import { type RestoreOptions, startRestore } from "./restores.ts";
 
@@ -29,7 +30,16 @@ export class TreeOps extends PathOperations {
    */
   async startDataJob(path: string, job: DataJob): Promise<TreeOpInfo> {
     if (job.pattern !== undefined) compileGlob(job.pattern, { isOfPaths: true });
-    const status = await this.paths.stat(path);
+    const operation = `Cannot ${job.what} "${path}"`;
+    const status = await this.paths.stat(path).catch(async (cause: unknown) => {
+      const link = hasCode(cause, "NotFound") ? await danglingLinkOn(this.paths, path) : undefined;
+      if (link === undefined) throw cause;
+      const reason = `the link "${link.path}" leads to "${link.target}", which does not exist in Weir`;
+      const hint = link.target.startsWith("/")
+        ? ". Hint: an absolute target is a path in Weir, not on a host"
+        : "";
+      throw new WeirError("NotFound", `${operation}: ${reason}${hint}`, { cause });
+    });
     const {
       root: inode = status.inode,
       range,
@@ -41,7 +51,7 @@ export class TreeOps extends PathOperations {
       inode,
       job: { ...job, range, below, rangeFiles },
     } as const;
-    const { treeOp } = await this.paths.execute(command, `Cannot ${job.what} "${path}"`);
+    const { treeOp } = await this.paths.execute(command, operation);
     return await this.get(treeOp);
   }
 

@@ -3,7 +3,7 @@
  * so it has a limit. Data jobs follow links themselves, and have none (master/tree-ops/links.ts).
  */
 import pMap from "p-map";
-import { toWeirError } from "../../lib/errors.ts";
+import { toWeirError, undefinedOn } from "../../lib/errors.ts";
 import { type InodeId, rootInodeId } from "../../lib/ids.ts";
 import {
   leadsAbove,
@@ -62,6 +62,19 @@ export function linkTargets(paths: Paths, top: Reached, limits: WalkLimits): Pro
   return top.status.kind === "directory"
     ? new Walk(paths, limits).run(top)
     : Promise.resolve(noTargets);
+}
+
+/** Returns the link without a target at which a missing path ends, if that is why it is missing. */
+export async function danglingLinkOn(paths: Paths, path: string): Promise<Link | undefined> {
+  for (const names = path.split("/").filter(Boolean); names.length > 0; names.pop()) {
+    const at = `/${names.join("/")}`;
+    const status = await paths.stat(at, { follow: false }).catch(undefinedOn("NotFound"));
+    if (status === undefined) continue;
+    const isDangling =
+      status.kind === "symlink" && !(await paths.stat(at).catch(undefinedOn("NotFound")));
+    return isDangling ? { path: at, target: status.target! } : undefined;
+  }
+  return undefined;
 }
 
 class Walk {

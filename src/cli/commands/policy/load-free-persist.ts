@@ -126,8 +126,9 @@ function run(
   return withPaths(context, options, [request.what, path], async (client, output) => {
     const { at, pattern } = await splitGlob(client, parsePath(path));
     if (onFile !== undefined && pattern === undefined) {
-      const { kind } = await client.stat(at, { follow: true });
-      if (kind !== "directory") {
+      // `startDataJob` says why a path is missing.
+      const status = await client.stat(at, { follow: true }).catch(ignoreMissing);
+      if (status !== undefined && status.kind !== "directory") {
         const [value, text] = await onFile(client);
         printResult(output, value, () => text);
         return;

@@ -74,6 +74,7 @@ const mayImport: Readonly<Record<string, readonly string[]>> = {
     "worker/tiers/stored-format.ts",
     "raft/membership/configuration-codec.ts",
     "ufs/open.ts",
+    "ufs/hub/selection.ts",
   ],
 };
 

@@ -10,6 +10,9 @@ import { unpinFingerprint } from "./pinned-fingerprints.ts";
 /** The mount options that choose the files. */
 export const selectionOptions = ["include", "exclude"] as const;
 
+export const nothingSelected =
+  "it has no file, or none that the options include and exclude select";
+
 /** A file in Git LFS or Xet has a SHA-256. Any other has only the id of its Git blob. */
 export const digestPattern = /^(?:[\da-f]{64}|[\da-f]{40})$/;
 

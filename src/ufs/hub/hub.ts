@@ -53,7 +53,8 @@ export async function openHub(address: HubAddress, target: HubTarget): Promise<U
     async list(path, { limit, signal }) {
       const operation = cannot(hub, "list", path);
       if (path !== "" || limit > 0) throw notIndexed(operation);
-      await listing.resolve(address.revision, { operation, signal });
+      if (isTrial) await listing.requireFiles({ operation, signal });
+      else await listing.resolve(address.revision, { operation, signal });
       return { entries: [], last: false };
     },
     listCommit: (path, page) => listing.page(page, cannot(hub, "list", path)),

@@ -3,9 +3,11 @@
  * `Repository`, which has the proxy, the CA, the token, the retries and the rate limits.
  */
 import * as z from "zod";
-import { digestPattern } from "../../lib/commit-files.ts";
-import { WeirError } from "../../lib/errors.ts";
+import { timeoutSignal } from "../../lib/clock.ts";
+import { digestPattern, nothingSelected } from "../../lib/commit-files.ts";
+import { hasCode, WeirError } from "../../lib/errors.ts";
 import { pinFingerprint } from "../../lib/pinned-fingerprints.ts";
+import { quoted } from "../../lib/truncate-text.ts";
 import type { CommitOptions, CommitPage } from "../entries.ts";
 import { discard, readBody } from "../http/client.ts";
 import { listedKeyOf } from "../object-store/key-listing.ts";
@@ -18,6 +20,8 @@ interface Call {
 }
 
 const maxResponseBytes = 32 * 1024 ** 2;
+/** The search for a mount's first file must end before the worker gives up on the check, after 7 s. */
+const search = { maxPages: 10, timeoutMs: 5000 };
 
 const digest = z.string().regex(digestPattern);
 const size = z.int().nonnegative();
@@ -54,6 +58,35 @@ export class CommitListing {
     );
     if (gated) await this.#requireAccess(sha, call);
     return { commit: sha, timeMs: Number(updatedAt) || 0 };
+  }
+
+  /**
+   * Like `resolve`, for a new or changed mount. If a large or slow listing leaves open whether it has any
+   * file, it is accepted, and the build of its index decides.
+   * @throws WeirError `InvalidArgument` if its directory or its patterns select nothing
+   */
+  async requireFiles(call: Call): Promise<void> {
+    const { revision, prefix } = this.#repository.address;
+    const timeout = timeoutSignal(search.timeoutMs);
+    const { commit, timeMs } = await this.resolve(revision, call);
+    const signal = AbortSignal.any(call.signal ? [call.signal, timeout] : [timeout]);
+    const refusal = (reason: string) =>
+      new WeirError("InvalidArgument", `${call.operation}: ${reason}`);
+    let after: string | undefined = `${commit} ${timeMs}`;
+    for (let pages = 0; after !== undefined; pages++) {
+      if (pages === search.maxPages) return;
+      const page: CommitPage | undefined = await this.page({ after, signal }, call.operation).catch(
+        (thrown: unknown) => {
+          if (timeout.aborted) return undefined;
+          throw prefix !== "" && hasCode(thrown, "NotFound")
+            ? refusal(noDirectory(prefix))
+            : thrown;
+        },
+      );
+      if (page === undefined || page.keys.length > 0) return;
+      ({ after } = page);
+    }
+    throw refusal(nothingSelected);
   }
 
   /** Anybody may list a gated repository, but gets asterisks for its digests, and none of its files. */
@@ -133,6 +166,13 @@ export class CommitListing {
       headers: { link: String(response.headers["link"] ?? "") },
     });
   }
+}
+
+function noDirectory(prefix: string): string {
+  const hint = /^(?:tree|blob|resolve)\//.test(prefix)
+    ? "that is the path of a web page; write hf://OWNER/NAME@REVISION/DIRECTORY"
+    : "to mount a single file, name it in the option include";
+  return `the repository has no directory ${quoted(prefix)}. Hint: ${hint}`;
 }
 
 function asFetch(get: (url: URL) => Promise<Response>): typeof fetch {

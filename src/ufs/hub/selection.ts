@@ -16,7 +16,13 @@ export function selectionOf({ include, exclude }: Readonly<Record<string, string
   return (path) => isIncluded?.(path) !== false && isExcluded?.(path) !== true;
 }
 
-function testOf(patterns = ""): Test | undefined {
+function testOf(patterns: string | undefined): Test | undefined {
+  const tests = [...globsOf(patterns).values()];
+  return tests.length === 0 ? undefined : (path) => tests.some((matches) => matches(path));
+}
+
+/** Returns each glob of an option with its test. @throws WeirError as `selectionOf` */
+export function globsOf(patterns = ""): Map<string, Test> {
   // Split at its commas, `*.{json,txt}` would select nothing, unnoticed beside another glob.
   if (/\{[^{},]*,[^{}]*\}/.test(patterns)) {
     const reason = "braces are not expanded. Hint: write each glob in full, as in *.json,*.txt";
@@ -27,9 +33,12 @@ function testOf(patterns = ""): Test | undefined {
   }
   const globs = patterns
     .split(",")
-    .map((each) => latin1Of(each.trim()))
-    .filter((each) => each !== "")
-    .map((each) => compileGlob(each.replace(/^\.?\/|\/$/g, ""), { isOfPaths: each.includes("/") }));
-  if (globs.length === 0) return undefined;
-  return (path) => prefixesOf(path).some((prefix) => globs.some((matches) => matches(prefix)));
+    .map((each) => each.trim())
+    .filter((each) => each !== "");
+  return new Map(globs.map((glob) => [glob, testOfGlob(latin1Of(glob))]));
+}
+
+function testOfGlob(glob: string): Test {
+  const matches = compileGlob(glob.replace(/^\.?\/|\/$/g, ""), { isOfPaths: glob.includes("/") });
+  return (path) => prefixesOf(path).some((prefix) => matches(prefix));
 }

@@ -1,4 +1,5 @@
 /** Reads the list of a commit's files, which is not sorted, for the runs of a build (runs.ts). */
+import { nothingSelected } from "../../lib/commit-files.ts";
 import { hasCode, WeirError } from "../../lib/errors.ts";
 import type { IndexWork } from "../../rpc/protocol/data-sets.ts";
 import type { UnderFileSystem } from "../../ufs/types.ts";
@@ -26,10 +27,8 @@ export async function readCommit(
       break;
     }
   } while (after !== undefined && rows < maxRows);
-  if (rows === 0 && (work.after ?? after) === undefined) {
-    const reason = "it has no file, or none that the options include and exclude select";
-    throw new WeirError("InvalidArgument", `Cannot use ${mount.uri}: ${reason}`);
-  }
+  if (rows === 0 && (work.after ?? after) === undefined)
+    throw new WeirError("InvalidArgument", `Cannot use ${mount.uri}: ${nothingSelected}`);
   const rest: IndexWork[] = after === undefined ? [] : [{ kind: "commit", id: commit, after }];
   return { commit: commit!, rest, skipped };
 }

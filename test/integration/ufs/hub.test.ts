@@ -95,7 +95,18 @@ describe("a mount of the Hugging Face Hub", function () {
   it("has only the files that its patterns choose, also after they change", async () => {
     hub.commit("acme/formats", { ...files, "model.bin": weights });
     await fails("fs mount /formats hf://acme/formats -o include=*.gguf", /none that the options/);
-    await weir("fs update-mount /formats -o include=*.json,*.safetensors");
+    assert.deepEqual(
+      (await weir("fs mount /formats hf://acme/formats -o include=*.json,*.safetensor")).match(
+        /^Warning.*/gm,
+      ),
+      ['Warning: the pattern "*.safetensor" of the option include selects no file'],
+    );
+    await fails("fs update-mount /formats -o include=*.gguf", /none that the options/);
+    assert.doesNotMatch(await weir("fs mounts"), /gguf/);
+    assert.doesNotMatch(
+      await weir("fs update-mount /formats -o include=/config.json,*.safetensors"),
+      /Warning/,
+    );
     const names = "/formats/config.json\n/formats/model.safetensors\n";
     assert.equal(await weir("data-set files /formats"), names);
     await weir("fs mount /twice hf://acme/formats -o include=*.json -o include=*.safetensors");
@@ -104,6 +115,47 @@ describe("a mount of the Hugging Face Hub", function () {
     assert.equal(await weir("data-set files /formats"), "/formats/config.json\n");
     await fails("fs update-mount /formats --mutable", /always read-only and immutable/);
     await fails("fs sync /formats --from-list /list.txt", /include and exclude/);
+  });
+
+  it("refuses a wrong address with its cause, and leaves no mount", async () => {
+    hub.commit("acme/wrong", { "config.json": "{}" });
+    await fails(
+      "fs mount /wrong hf://acme/wrong/tree/main",
+      /no directory "tree\/main".*@REVISION/s,
+    );
+    await fails("fs mount /wrong hf://acme/wrong/config.json", /no directory.*option include/s);
+    await fails(
+      `fs mount /wrong ${hub.url}/acme/wrong/tree/main`,
+      /mount hf:\/\/acme\/wrong@main$/m,
+    );
+    assert.doesNotMatch(await weir("fs mounts"), /wrong/);
+  });
+
+  it("rolls back to a commit, and lists the generations by their numbers", async () => {
+    const first = hub.commit("acme/back", { a: "1" });
+    await weir("fs mount /back hf://acme/back");
+    await weir("data-set name /back one");
+    const second = hub.commit("acme/back", { a: "2", b: "" });
+    await weir("fs sync /back");
+    await weir("data-set name /back two");
+    assert.match(await weir(`data-set rollback /back ${first.slice(0, 7)}`), /^Generation 1 /);
+    assert.match(await weir("data-set ls /back"), /^1 +one .*current.*\n2 +two /m);
+    assert.match(await weir(`data-set rollback /back ${second}`), /^Generation 2 /);
+    await weir("fs update-mount /back -o exclude=b");
+    await fails(`data-set rollback /back ${second}`, /has the generations 2, 3/);
+    await fails("data-set rollback /back abcdef0", /no generation "abcdef0"/);
+  });
+
+  it("names the target of a link that a load cannot follow", async () => {
+    await weir("fs ln -s /mnt/weir/tiny /of-host");
+    for (const path of ["/of-host", "/of-host/config.json"])
+      await fails(
+        `fs load ${path}`,
+        /link "\/of-host" leads to "\/mnt\/weir\/tiny".*not on a host/s,
+      );
+    await fails("fs free /of-host", /leads to "\/mnt\/weir\/tiny"/);
+    await weir("fs ln -s / /top");
+    await fails("fs load /top/missing", /no such file or directory/);
   });
 
   it("fails the load of a file with another SHA-256, and caches none of it", async () => {

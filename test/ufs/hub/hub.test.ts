@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { buffer } from "node:stream/consumers";
+import { hubUriOf } from "../../../src/cli/commands/mounts/hub-options.ts";
 import type { MountTarget } from "../../../src/rpc/protocol/tasks.ts";
 import type { ListedKey } from "../../../src/ufs/entries.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
@@ -126,6 +127,28 @@ describe("a repository on the Hugging Face Hub", function () {
       assert.deepEqual(await chosen({ include: "/config.json" }), ["config.json"]);
       await assert.rejects(open({ include: "[a" }), { code: "InvalidArgument" });
       await assert.rejects(open({ include: "*.{json,txt},*.bin" }), /braces are not expanded/);
+    });
+
+    it("looks for a new mount's first file on a limited number of pages", async () => {
+      hub.pageSize = 1;
+      await check({ include: "*.txt" }, undefined, true);
+      await assert.rejects(check({ include: "*.gguf" }, undefined, true), /none that the options/);
+      hub.commit("acme/tiny", Object.fromEntries(Array.from({ length: 20 }, (_, i) => [i, ""])));
+      hub.takeCounts();
+      await check({ include: "19" }, undefined, true);
+      assert.equal(hub.takeCounts().api, 11);
+    });
+
+    it("has an hf:// form for each of its web addresses", () => {
+      for (const [url, uri] of Object.entries({
+        "https://huggingface.co/acme/tiny/?library=x": "hf://acme/tiny",
+        "https://hf.co/acme/tiny/blob/v1/config.json": "hf://acme/tiny@v1",
+        "https://huggingface.co/datasets/a/b/tree/x%2Fy/c%20d": "hf://datasets/a/b@x%2Fy/c d",
+        "https://huggingface.co/gpt2": "hf://[datasets/]OWNER/NAME",
+        "https://huggingface.co.example/acme/tiny": undefined,
+        "/acme/tiny": undefined,
+      }))
+        assert.equal(hubUriOf(url, {}), uri, url);
     });
 
     it("shows no name that leaves the repository, or that Weir reserves", async () => {

@@ -13,7 +13,7 @@ import { printResult, countOf, table } from "../../format/output.ts";
 import { parseTime } from "../../format/units.ts";
 import { parsePath } from "../../paths.ts";
 import { layerChangesFrom, layersFrom, splitOptions, type LayerChangeFlags } from "./layers.ts";
-import { hubOptions } from "./hub-options.ts";
+import { hubOptions, hubUriOf, unusedGlobLines } from "./hub-options.ts";
 import { selectionOptions } from "../../../lib/commit-files.ts";
 import { collectPairs, collectUfsOptions, ufsOptions } from "./ufs-options.ts";
 import { redactUri } from "../../../lib/redact-uri.ts";
@@ -133,6 +133,13 @@ export function registerMounts(command: AddCommand, context: CliContext): void {
             "InvalidArgument",
             "expected either an address, such as file:///srv/data, or --layer",
           );
+        }
+        // A read-only mount of such an address is an ordinary one over HTTP.
+        const isWritable = !readOnly && rights.source === undefined;
+        const hubUri = isWritable ? hubUriOf(uri ?? "", context.environment) : undefined;
+        if (hubUri !== undefined) {
+          const reason = `that is a web address on the Hugging Face Hub. Hint: mount ${hubUri}`;
+          throw new WeirError("InvalidArgument", reason);
         }
         if (uri === undefined) {
           const { own, layered } = splitOptions(given);
@@ -271,8 +278,9 @@ async function dataSetLines(
   context: CliContext,
   options: CommonOptions & { readonly background?: true },
   client: WeirClient,
-  { path, shared }: Mount,
+  mount: Mount,
 ): Promise<string[]> {
+  const { path, shared } = mount;
   const stays = (thrown: unknown) => {
     const { code, message } = toWeirError(thrown, "Cannot index it");
     const hint = `it is mounted all the same; see weir data-set ls ${path}, and retry with weir fs sync`;
@@ -281,7 +289,10 @@ async function dataSetLines(
   const hint = `Only you can read this data set. To share it: weir fs update-mount ${path} --shared`;
   const index = options.background
     ? []
-    : [await awaitIndex(context, options, client, fromApiPath(path)).catch(stays)];
+    : [
+        await awaitIndex(context, options, client, fromApiPath(path)).catch(stays),
+        ...(await unusedGlobLines(client, mount).catch(stays)),
+      ];
   return shared ? index : [...index, hint];
 }
 

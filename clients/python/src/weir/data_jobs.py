@@ -19,7 +19,7 @@ def run_data_job(client: Client, body: dict[str, Any], *, progress: bool) -> dic
     """
     verb, path = body["kind"], body["path"]
     given = {name: value for name, value in body.items() if value is not None}
-    job = client.request("POST", "/data-jobs", json=given)
+    job: dict[str, Any] = client.request("POST", "/data-jobs", json=given)
     route = f"/data-jobs/{job['id']}"
     try:
         with tqdm(desc=path, unit="B", unit_scale=True, disable=not progress) as bar:

@@ -29,13 +29,21 @@ export async function using<S extends Pick<System, "start" | "destroy">, T>(
   use: (system: S) => Promise<T>,
 ): Promise<T> {
   const removeHandlers = onInterruption(() => system.destroy());
+  let result: T;
   try {
     await system.start();
-    return await use(system);
+    result = await use(system);
+  } catch (error) {
+    // A system that has not started cannot be stopped either, and that error would hide the cause.
+    try {
+      system.destroy();
+    } catch {}
+    throw error;
   } finally {
     removeHandlers();
-    system.destroy();
   }
+  system.destroy();
+  return result;
 }
 
 /** One line of the workload's output. `cpuMs` is the whole machine's CPU time per file or MiB. */

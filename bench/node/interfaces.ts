@@ -39,7 +39,8 @@ interface Cluster {
 /** Runs a case on the data set that is mounted as `/name`, or returns undefined if it cannot. */
 type Reader = (name: string, each: Case, sizes: Sizes) => Promise<Result> | undefined;
 
-const ordinaryUid = 61_000;
+/** The user `nobody`. fusermount3 refuses a uid that has no name. */
+const ordinaryUid = 65_534;
 
 export function asRoot(part: Part): Promise<Figure[]> {
   const find = ["scripts/python.sh", "python", "-c", "import sys; print(sys.executable)"];

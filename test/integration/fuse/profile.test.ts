@@ -240,6 +240,8 @@ describe("weir fuse profile [needs: fuse] [needs: root]", function () {
     await client.jobs.submit({ inputs: [], outputs: ["/s3/remote/computed"], job });
     const read = () => sh("grep -q text remote/computed; mkdir remote/end-of-job");
     const row = rowOf((await profile("remote", "mkdir", read)).paths, "/computed");
+    // A lazy output would keep the mount from becoming a data set in a later test.
+    await weir(cluster.configPath, "fs", "persist", "--wait", "/s3/remote/computed");
     assert.ok(row.workerMs > row.masterMs + row.mountMs, JSON.stringify(row));
   });
 
@@ -262,8 +264,10 @@ describe("weir fuse profile [needs: fuse] [needs: root]", function () {
   });
 
   it("suggests working remedies if revalidation dominates, as weir status does", async () => {
-    const run = async (...args: string[]) =>
-      assert.equal((await weir(cluster.configPath, ...args)).status, 0, args.join(" "));
+    const run = async (...args: string[]) => {
+      const { status, stderr } = await weir(cluster.configPath, ...args);
+      assert.equal(status, 0, `${args.join(" ")}: ${stderr}`);
+    };
     const isWarned = async () => {
       const { warnings } = await weirJson<Health>(cluster.configPath, "status");
       return warnings.some(({ kind }) => kind === "slowRevalidation");

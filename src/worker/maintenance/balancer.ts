@@ -158,11 +158,20 @@ export class Balancer {
   }
 
   #leaversOf(tier: Tier, watermarks: Watermarks, goalBytes: number): readonly BlockFile[] {
-    const coldestFirst = this.#coldestFirst(tier);
+    const all = this.#coldestFirst(tier);
+    const evicts = tier.level === this.#options.blockStore.tiers.length - 1;
     const mayMove = (blockFile: BlockFile) => this.#mayMove(blockFile);
     const leavers: BlockFile[] = [];
     let left = tier.usedBytes;
-    for (const blockFile of chooseDemotions(coldestFirst, left, watermarks, mayMove)) {
+    // Eviction stops at a file that is too large to leave now. Going on would keep that cold file and
+    // drop hotter ones, such as the start of a running load. The allocation that needs its space evicts it.
+    function* coldestFirst(): Iterable<BlockFile> {
+      for (const blockFile of all) {
+        if (evicts && left - blockFile.bytes < watermarks.lowBytes) return;
+        yield blockFile;
+      }
+    }
+    for (const blockFile of chooseDemotions(coldestFirst(), left, watermarks, mayMove)) {
       left -= blockFile.bytes;
       if (leavers.push(blockFile) === batchSize || left <= goalBytes) break;
     }

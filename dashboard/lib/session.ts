@@ -32,7 +32,7 @@ export function signOut(refusal = ""): void {
   session.value = { token: "", refusal };
 }
 
-/** Loads the page anew. Only the token and the refusal survive that. */
+/** Reloads the page. Only the token and the refusal survive that. */
 export function reloadPage(): void {
   if (session.value.refusal !== "") sessionStorage.setItem(refusalKey, session.value.refusal);
   location.reload();

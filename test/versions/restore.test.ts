@@ -117,6 +117,33 @@ describe("A restore [needs: s3]", function () {
     await assert.rejects(sdk.restoreAsOf(`${shared}/never`, { asOf }), { code: "NotFound" });
   });
 
+  it("restores into a directory as cp does, and says what to check if it finds nothing", async () => {
+    const { top, shared, now } = await scene();
+    for (const name of ["d", "out", "taken", "taken/f"]) await ann.mkdir(`${shared}/${name}`);
+    await admin.mkdir(`${shared}/closed`, { mode: 0o700 });
+    await write(ann, `${shared}/d/f`, "old");
+    const asOf = await now();
+    await ann.remove(`${shared}/d/f`);
+    await write(ann, `${shared}/new`, "new");
+    const to = (path: string, target: string, client = ann) =>
+      restore(client, `${shared}/${path}`, { asOf, to: target });
+    await to("d/f", `${shared}/out`);
+    await to("d/f", top, admin);
+    const flags = ["--as-of", asOf.toISOString(), "--to", `${shared}/out/`];
+    await weir(cluster.configPath, "fs", "restore", `${shared}/d`, ...flags);
+    for (const path of [`${shared}/out/f`, `${top}/f`, `${shared}/out/d/f`])
+      assert.equal(await read(ann, path), "old");
+    assert.equal((await to("d", `${shared}/out/d`)).done, 0, "a repeated restore nests no tree");
+    const reasonOf = async (name: string) =>
+      (await to("d/f", `${shared}/${name}`)).skips[`${shared}/d/f`]!;
+    assert.match(await reasonOf("taken"), /its target is a directory.*choose another target/);
+    assert.match(await reasonOf("closed"), /closed to you/);
+
+    const hints = { "d/*": /patterns are not/, "e/f": /spelling/, new: /see; check the time/ };
+    for (const [name, message] of Object.entries(hints))
+      await assert.rejects(new Weir(ann).restoreAsOf(`${shared}/${name}`, { asOf }), { message });
+  });
+
   it("leaves other users' files and private names to an administrator", async () => {
     const { shared, now } = await scene();
     await bob.mkdir(`${shared}/private`, { mode: 0o700 });

@@ -17,7 +17,7 @@ const concurrency = 32;
 export interface RestoreOptions {
   /** The entry to restore, from a listing. Default: the last deletion at or below the path. */
   readonly id?: number | undefined;
-  /** Restores to this path of the same mount instead. */
+  /** Restores to this path of the same mount instead. A file goes into an existing directory. */
   readonly to?: string | undefined;
   /** Moves files that are in the way to the trash, and accepts directories with other rights. */
   readonly force?: boolean | undefined;
@@ -60,7 +60,10 @@ export class Trash extends PathOperations {
     const chosen = lastDeletionOf(withId(entries, path, id), path, isDirectory);
     const items = chosen.flatMap((entry) => entry.items);
     if (items.length === 0) throw notInTrash("restore", path);
-    const target = to === undefined ? path : await this.#canonical(to);
+    const isFile = items.some((item) => item.path === path && item.kind !== "directory");
+    const isInto = to !== undefined && isFile && (await this.#status(to))?.kind === "directory";
+    const target =
+      to === undefined ? path : await this.#canonical(isInto ? `${to}/${nameOf(path)}` : to);
     const targetOf = (item: TrashItem) =>
       joined([...splitPath(target), ...item.path.split("/").slice(1 + splitPath(path).length)]);
     const byDepth: TrashItem[][] = [];
@@ -159,9 +162,10 @@ export class Trash extends PathOperations {
       if (found === undefined || found.inode === item.inode) return;
       if (found.kind === "directory" ? item.kind === "directory" : force) return;
       const hint = found.kind === "directory" ? "move it" : "use --force to move it to the trash";
+      const other = at === item.path ? "use --to" : "choose another target";
       throw new WeirError(
         "AlreadyExists",
-        `Cannot restore "${item.path}": "${at}" exists already; ${hint}, or use --to`,
+        `Cannot restore "${item.path}": "${at}" exists already; ${hint}, or ${other}`,
       );
     };
     for (const level of levels) await pMap(level, check, { concurrency });

@@ -6,6 +6,7 @@
  * Invariant: memory holds two pages, and the queue about `maxPending` copies, whatever the size of the
  * tree and the number of its versions.
  */
+import { basename } from "node:path/posix";
 import { lru } from "../../lib/collections/lru.ts";
 import { hasCode, innermostReason } from "../../lib/errors.ts";
 import type { InodeId, TreeOpId } from "../../lib/ids.ts";
@@ -200,7 +201,9 @@ class Pass {
     const oldPath = names.slice(top - typed + 1);
     if (to === undefined) return this.#walk(this.#root, oldPath, { typed, fileNames });
     await this.#walk(from, oldPath, { typed: Infinity, fileNames: [] });
-    if (names.length === top) return this.#walk(this.#root, [], { typed: 1, fileNames: [to] });
+    // If the target of a single file is a directory, the file goes into it.
+    if (names.length === top)
+      return this.#walk(this.#root, [to], { typed: 2, fileNames: [basename(source)] });
     return this.#walk(this.#root, [to, ...names.slice(top + 1)], { typed: 1, fileNames });
   }
 

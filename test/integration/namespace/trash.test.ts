@@ -185,6 +185,9 @@ describe("The trash of a cluster [needs: s3]", function () {
       await assertWhole("/home/tree", user);
       await user.trash.restore("/home/tree/a", { to: "/home/other" });
       assert.equal(await text(user.readFile("/home/other")), "other");
+      await user.remove("/home/other");
+      await user.trash.restore("/home/other", { to: "/home/tree/below" });
+      assert.equal(await text(user.readFile("/home/tree/below/other")), "other");
     } finally {
       await user.close();
     }

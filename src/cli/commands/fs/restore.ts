@@ -21,7 +21,7 @@ export function registerRestore(command: AddCommand, context: CliContext): void 
     "restore /lake/a.csv --as-of 2026-03-01T14:30:00Z --to /lake/a-old.csv",
   ])
     .requiredOption("--as-of <time>", `Restore the state at ${expectedTime}`, parseTime)
-    .option("--to <path>", "Restore to another path on the same mount")
+    .option("--to <path>", "Restore to another path on the same mount, or into DIRECTORY/")
     .option("--dry-run", "Report what would be restored and skipped, and change nothing")
     .option(...backgroundOption)
     .addHelpText(
@@ -31,7 +31,8 @@ export function registerRestore(command: AddCommand, context: CliContext): void 
     .action((path: string, options: Options) =>
       withPaths(context, options, ["restore", path], async (client, output) => {
         const { asOf, dryRun, background: isBackground = false } = options;
-        const to = options.to === undefined ? undefined : parsePath(options.to);
+        const slash = options.to?.endsWith("/") === true ? "/" : "";
+        const to = options.to === undefined ? undefined : parsePath(options.to) + slash;
         const started = await client.treeOps.startRestore(parsePath(path), { asOf, to, dryRun });
         await followTreeOp(context, { client, output, isBackground }, started);
       }),

@@ -41,7 +41,7 @@ export function restoreFile(place: Place, treeOp: TreeOpId, { key, entry }: Past
       const hint = "it has expired, or the mount lacks the permission s3:GetObjectVersion for it";
       refuse("UfsRejected", `its old version cannot be read: ${hint}`);
     }
-    const name = place.targetNameOf(place.level, entry.name);
+    const name = place.enterTargetOfFile(entry.name);
     const present = place.exists ? { parent: place.directory.id, name } : undefined;
     const edge = present && edgeOf(state, present.parent, name);
     const old = edge && inodeOf(state, edge.child);
@@ -134,8 +134,7 @@ function isAtRest({ state }: Context, link: Link, file: Inode | undefined): bool
 
 function requireReplaceable(place: Place, link: Link, old: Inode | undefined): void {
   const { context, directory } = place;
-  if (old?.kind === "directory")
-    throw new Skip("it was a file, and is a directory now; move that away, or use --to");
+  if (old?.kind === "directory") throw place.otherKind({ old: "file", now: "directory" });
   place.requireWritable();
   if (old !== undefined) {
     if (old.attributesPending === true) throw new Skip("its present rights cannot be read");

@@ -192,6 +192,34 @@ export class Place {
     return level === this.top ? (to ?? source.slice(source.lastIndexOf("/") + 1)) : name;
   }
 
+  /**
+   * Returns the name under which an old file is restored. If the file is the restored path and the target
+   * is a directory, it enters that, as `cp` does. A tree does not, so that its restore can be repeated.
+   */
+  enterTargetOfFile(name: string): string {
+    const { state, caller } = this.context;
+    const { to, source } = this.progress.job;
+    const edge = this.level === this.top && to && edgeOf(state, this.directory.id, to);
+    if (!edge || edge.kind !== "directory") return this.targetNameOf(this.level, name);
+    const found = inodeOf(state, edge.child)!;
+    if (found.mountPoint) throw new Skip("other storage is mounted there now");
+    if (found.attributesPending === true) throw new Skip("its target's rights cannot be read");
+    if (!may(state, caller, found, permission.execute))
+      throw new Skip(`its target is closed to you; ${needsAdmin}`);
+    this.#above.push(this.#storedRightsOf(found.id));
+    this.directory = found;
+    return source.slice(source.lastIndexOf("/") + 1);
+  }
+
+  /** Returns the reason to skip an entry whose name has another kind now. */
+  otherKind({ old, now }: { readonly old: string; readonly now: string }): Skip {
+    return new Skip(
+      this.progress.job.to === undefined
+        ? `it was a ${old}, and is a ${now} now; move that away, or use --to`
+        : `it was a ${old}, and its target is a ${now}; move that away, or choose another target`,
+    );
+  }
+
   /** Returns the rights for a new entry of the current directory. `gid` is that of the one it replaces. */
   rightsFor(old: Rights, gid?: number): Rights {
     const inherited = inheritedGroupOf(this.#missing.at(-1)?.rights ?? this.directory);
@@ -271,8 +299,7 @@ export class Place {
       this.#plan(name, past);
       return;
     }
-    if (edge.kind !== "directory")
-      throw new Skip(`it was a directory, and is a ${edge.kind} now; move that away, or use --to`);
+    if (edge.kind !== "directory") throw this.otherKind({ old: "directory", now: edge.kind });
     const found = inodeOf(state, edge.child)!;
     if (found.mountPoint) throw new Skip("other storage is mounted there now");
     this.#requireOpen(level, found);
@@ -305,7 +332,8 @@ export class Place {
     // Its old owner would get the newer names of a private directory, or its new owner the old ones.
     if (old.uid !== now.uid && (caller !== "superuser" || isLimit(now))) {
       if (caller !== "superuser" || !isLimit(old)) return now;
-      throw new Skip("another user's private directory is in its place; use --to");
+      const hint = this.progress.job.to === undefined ? "use --to" : "choose another target";
+      throw new Skip(`another user's private directory is in its place; ${hint}`);
     }
     const wanted = rightsOfExisting(this.rightsFor(old, now.gid), rightsOf(state, directory));
     if (areSameRights(now, wanted)) return now;

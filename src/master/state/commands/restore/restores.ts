@@ -15,7 +15,7 @@ import { isEscaped } from "../../../../lib/escaped-names.ts";
 import type { InodeId } from "../../../../lib/ids.ts";
 import { anyLayer, capabilitiesOf } from "../../../../lib/ufs-capabilities.ts";
 import type { CommandOf, ResultOf } from "../../../../rpc/protocol/commands.ts";
-import type { PastRun } from "../../../../rpc/protocol/types/restores.ts";
+import type { PastRun, RestoreJob } from "../../../../rpc/protocol/types/restores.ts";
 import type { PointReader } from "../../../metastore/types.ts";
 import { requireSearch } from "../../access/permissions.ts";
 import {
@@ -125,7 +125,7 @@ export function stepRestore(
   else if (error !== undefined) {
     progress.fail(job.source, error.code, error.detail);
     progress.finish();
-  } else if (run === undefined) endPass(progress);
+  } else if (run === undefined) endPass(state, progress);
   else {
     requireValidRun(run);
     if (conditionalWritesOf(state).length >= maxRestoredAtOnce)
@@ -154,7 +154,7 @@ function requireValidRun({ directories, files }: PastRun): void {
     refuse("InvalidArgument", "a bucket stores no ACLs");
 }
 
-function endPass(progress: RestoreProgress): void {
+function endPass(reader: PointReader, progress: RestoreProgress): void {
   const { tree, report, job } = progress;
   // The next pass must know every gap.
   if (tree.pendingFiles > 0) refuse("Busy", "copies are still in flight");
@@ -165,9 +165,16 @@ function endPass(progress: RestoreProgress): void {
     progress.skip(job.source, hasHiddenEntries);
   // The same words for a path that was missing and for one that was hidden from the caller.
   if (isSilent && tree.scanned === 0) {
-    const detail =
-      "the bucket had nothing there at that time that you may see; check the time and its zone";
-    progress.fail(job.source, "NotFound", detail);
+    const detail = "the bucket had nothing there at that time that you may see";
+    progress.fail(job.source, "NotFound", `${detail}; ${hintForNothing(reader, job)}`);
   }
   progress.finish();
+}
+
+/** Uses only the present, which the caller could look up when the job began. */
+function hintForNothing(reader: PointReader, { from, below }: RestoreJob): string {
+  if (below === "" || (!below.includes("/") && edgeOf(reader, from, below) !== undefined))
+    return "check the time and its zone";
+  if (/[*?[{]/.test(below)) return "patterns are not expanded, so name a file or its directory";
+  return "the path does not exist now either, so check its spelling, and the time and its zone";
 }

@@ -54,6 +54,8 @@ export interface SyncedDataSet {
   /** The number of the current one. */
   readonly generation: number;
   readonly readers: readonly Reader[];
+  /** It was left as it is, because only a sync of its own root ends a rollback. */
+  readonly isRolledBack?: true;
 }
 
 export interface TreeSyncOptions {
@@ -104,6 +106,8 @@ export class TreeSync {
   readonly #dataSets: SyncedDataSet[] = [];
   /** For each directory whose sync is still running, the number of entries listed so far. */
   readonly #partial = new Map<InodeId, number>();
+  /** The path that `run` was given. */
+  #named: string | undefined;
   #since: number | undefined;
   #firstError: WeirError | undefined;
   #inFlight = 0;
@@ -118,7 +122,8 @@ export class TreeSync {
   /** @param names Path components, from the root. */
   async run(names: readonly string[]): Promise<TreeSyncProgress> {
     const isSourced = this.#options.source !== undefined;
-    if (isSourced) await this.#syncDataSet(join("/", ...names));
+    this.#named = join("/", ...names);
+    if (isSourced) await this.#syncDataSet(this.#named);
     const directory = isSourced ? undefined : await this.#find(names);
     if (directory !== undefined) {
       await this.#walk(directory);
@@ -164,6 +169,7 @@ export class TreeSync {
   /** A generation is a snapshot of the whole data set, so a sync of any part builds all of it. */
   async #syncDataSet(path: string): Promise<void> {
     const { known, signal, source } = this.#options;
+    if (known !== "enough" && path !== this.#named && (await this.#keepsRollback(path))) return;
     const onProgress = (names: number) =>
       this.#options.onProgress?.({ ...this.#progress(), names: this.#counts.names + names });
     const [dataSets, options] = [new DataSets(this.#paths), { onProgress, signal }];
@@ -183,6 +189,23 @@ export class TreeSync {
     if (uncompared !== undefined)
       this.#counts.uncompared = (this.#counts.uncompared ?? 0) + uncompared;
     this.#count({ ...counts, names: generation.rows });
+  }
+
+  /**
+   * Somebody who refreshes one file, or a nightly sync of the namespace, must not roll out the
+   * generation again that an administrator has just withdrawn.
+   */
+  async #keepsRollback(root: string): Promise<boolean> {
+    const { generations, isRolledBack } = await new DataSets(this.#paths).generations(root);
+    if (isRolledBack !== true) return false;
+    const generation = generations.at(-1)!.number;
+    if (this.#named?.startsWith(join(root, "/")) === true) {
+      const reason = `a data set is synced as a whole, which would end its rollback to generation ${generation}`;
+      const message = `Cannot sync "${this.#named}": ${reason}; to do that, sync "${root}"`;
+      throw new WeirError("InvalidArgument", message);
+    }
+    this.#dataSets.push({ path: root, generation, readers: [], isRolledBack });
+    return true;
   }
 
   async #syncName(parent: Directory, name: string): Promise<void> {

@@ -44,6 +44,7 @@ import {
   statusOf,
   workersOf,
 } from "../state/core/queries.ts";
+import { isRolledBack } from "../state/mounts/rollback.ts";
 import { failureOf } from "../ufs-sync/ufs-lister.ts";
 import { ownerOf } from "./access/block-tokens.ts";
 import {
@@ -192,6 +193,7 @@ export function serveDataSets(server: MasterServer, parts: MasterParts): void {
       }),
       requested,
       ended,
+      isRolledBack: isRolledBack(mount.index) || undefined,
       build: build && { files: build.totals.files, error: indexBuilder.errorOf(build) },
       error,
       runs: generations.flatMap(({ first }) => {

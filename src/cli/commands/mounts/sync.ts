@@ -73,7 +73,9 @@ async function walk(
     printResult(output, { path, ...done, dataSets, failures }, () => [
       summaryOf(done),
       ...(dataSets ?? []).flatMap((each) => [
-        `Generation ${each.generation} of ${quoteName(each.path)} is current`,
+        each.isRolledBack
+          ? `${quoteName(each.path)} stays rolled back to generation ${each.generation}; to end that, sync it by itself`
+          : `Generation ${each.generation} of ${quoteName(each.path)} is current`,
         ...readerLines(each.readers),
       ]),
       ...failures.map((each) => `${quoteName(each.path)}: ${showMessage(each.message)}`),

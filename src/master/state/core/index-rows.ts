@@ -34,6 +34,8 @@ export const mountIndex = struct({
   origin: optional(struct({ mount: mountId, first: inodeId })),
   /** The highest number that any generation had at the last rollback. */
   lastNumber: fieldSince(18, unsigned()),
+  /** `requested` at the last rollback. */
+  rolledBackAt: fieldSince(18, unsigned()),
 });
 export type MountIndex = Infer<typeof mountIndex>;
 

@@ -8,6 +8,7 @@
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import { type Context, patchInode, refuse } from "../context/context.ts";
 import type { GenerationOf } from "../core/data-sets.ts";
+import type { MountIndex } from "../core/index-rows.ts";
 import { lastNumberOf, patchGeneration, patchIndex, requireDataSet } from "./generations.ts";
 
 /** Returns why a generation cannot become the current one, if so. */
@@ -19,6 +20,16 @@ function obstacleOf({ mount, generation }: GenerationOf): string | undefined {
 
 export function isKeptForRollback(found: GenerationOf): boolean {
   return found.generation === found.mount.index.generations.at(-2) && !obstacleOf(found);
+}
+
+/** Returns whether an earlier generation is current, and no sync has been requested since. */
+export function isRolledBack({
+  generations,
+  lastNumber,
+  requested,
+  rolledBackAt,
+}: MountIndex): boolean {
+  return rolledBackAt === requested && generations.at(-1)!.number < lastNumber!;
 }
 
 function requireGeneration(
@@ -39,7 +50,11 @@ export function rollBackDataSet(context: Context, command: CommandOf<"rollBackDa
     refuse("InvalidArgument", `generation ${generation.number} ${obstacle}`);
   const others = index.generations.filter((each) => each !== generation);
   const generations = [...others, { ...generation, isClosed: undefined }];
-  patchIndex(context, id, { generations, lastNumber: lastNumberOf(index) });
+  patchIndex(context, id, {
+    generations,
+    lastNumber: lastNumberOf(index),
+    rolledBackAt: index.requested,
+  });
   patchInode(context, root, { mtime: context.wallTime, ctime: context.wallTime });
 }
 

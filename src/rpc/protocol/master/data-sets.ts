@@ -104,6 +104,8 @@ export const dataSetMethods = {
       runs: list(struct({ first: inodeId, lineage: lineageId })),
       /** Only for an administrator. */
       readers: fieldSince(18, list(generationReader)),
+      /** Whether a rollback is in force, which the next sync would end. */
+      isRolledBack: fieldSince(18, boolean),
     }),
   ),
   /** Keeps the generations with these first inode ids for another grace period. */

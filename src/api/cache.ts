@@ -1,5 +1,5 @@
 /** Converts what is known about the cache to the form of the REST API and of `--json`. */
-import type { CacheSurvey } from "../client/monitoring/cache-survey.ts";
+import { type CacheSurvey, isComplete } from "../client/monitoring/cache-survey.ts";
 import type { Cache } from "../client/monitoring/cache.ts";
 import { toApiPath } from "./paths.ts";
 import { skippedLinksOf } from "./policies.ts";
@@ -17,9 +17,10 @@ export function cachedDataOf(
     cachedBytes,
     files,
     estimated: survey.isEstimate,
-    complete: unlistedDirectories + unreadableDirectories === 0,
+    complete: isComplete(survey),
     unlistedDirectories,
     unreadableDirectories,
+    uncomputedOutputs: survey.uncomputedOutputs,
     unresponsiveWorkers: [...survey.unresponsiveWorkers],
     skippedLinks: skippedLinksOf(survey.skippedLinks),
     reached: survey.isReached,

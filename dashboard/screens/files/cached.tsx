@@ -33,6 +33,9 @@ export function Cached({ path }: { path: string }) {
             {data.unlistedDirectories > 0 && !lists && (
               <button onClick={() => setLists(true)}>List them</button>
             )}
+            {data.uncomputedOutputs > 0 && (
+              <p class="muted small">Not cached: the outputs of jobs that have yet to succeed.</p>
+            )}
             {data.unreadableDirectories > 0 && (
               <p class="muted small">
                 Not counted: {directories(data.unreadableDirectories)} that you may not list.
@@ -52,7 +55,7 @@ export function Cached({ path }: { path: string }) {
 
 function summaryOf(data: CachedData): string {
   const { percent, bytes, cachedBytes, estimated, complete, unlistedDirectories } = data;
-  const bound = unlistedDirectories > 0 && percent > 0 ? "at most " : "";
+  const bound = unlistedDirectories + data.uncomputedOutputs > 0 && percent > 0 ? "at most " : "";
   const total = `${complete ? "" : "at least "}${formatBytes(bytes)}`;
   return `${bound}${estimated ? "about " : ""}${percent}%: ${formatBytes(cachedBytes)} of ${total}`;
 }

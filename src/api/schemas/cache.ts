@@ -9,7 +9,12 @@ export const cachedQuery = z.strictObject({
   path: apiPath,
   exact: queryFlag.describe("Count every file, which takes minutes for millions"),
   knownOnly: queryFlag.describe("List nothing in the UFS. Ignored with `exact` or `wait`."),
-  wait: z.coerce.number().min(0).max(100).optional().describe("Wait for this percentage"),
+  wait: z.coerce
+    .number()
+    .min(0)
+    .max(100)
+    .optional()
+    .describe("Wait for this percentage. A fraction, such as 0.95 or 1, is refused."),
   timeoutMs: z.coerce
     .number()
     .int()
@@ -27,11 +32,12 @@ export const cachedData = z.object({
   cachedBytes: totalBytes.describe("On at least one worker that responds"),
   files: totalBytes,
   estimated: z.boolean().describe("Whether the figures come from a sample"),
-  complete: z.boolean().describe("False if directories are unlisted or unreadable"),
+  complete: z.boolean().describe("False if any of the next three is not 0"),
   unlistedDirectories: totalBytes.describe(
     "Directories whose files in the UFS are not all known. With any, `percent` is an upper bound.",
   ),
   unreadableDirectories: totalBytes.describe("Directories that the caller may not list"),
+  uncomputedOutputs: totalBytes.describe("Outputs of jobs that have yet to succeed"),
   unresponsiveWorkers: z.array(count).describe("Workers whose data counts as not cached"),
   skippedLinks: dataJob.shape.skippedLinks,
   reached: z

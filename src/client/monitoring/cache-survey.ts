@@ -38,8 +38,20 @@ export interface CacheSurvey {
   /** Their files are missing from the figures. Unlisted ones are not cached. */
   readonly unlistedDirectories: number;
   readonly unreadableDirectories: number;
+  /** Outputs of jobs that have yet to succeed. Their size is unknown. */
+  readonly uncomputedOutputs: number;
   readonly unresponsiveWorkers: readonly WorkerId[];
   readonly skippedLinks: SkippedLinks | undefined;
+}
+
+type Gaps = Pick<
+  CacheSurvey,
+  "unlistedDirectories" | "unreadableDirectories" | "uncomputedOutputs"
+>;
+
+/** Returns whether a survey knows the size of the whole tree. */
+export function isComplete(gaps: Gaps): boolean {
+  return gaps.unlistedDirectories + gaps.unreadableDirectories + gaps.uncomputedOutputs === 0;
 }
 
 export interface SurveyOptions {
@@ -75,7 +87,12 @@ class Survey {
   readonly #tree: TreeBranches;
   readonly #open: Weighted[] = [];
   #pieces: Piece[] = [];
-  readonly #found = { files: 0, unlistedDirectories: 0, unreadableDirectories: 0 };
+  readonly #found = {
+    files: 0,
+    unlistedDirectories: 0,
+    unreadableDirectories: 0,
+    uncomputedOutputs: 0,
+  };
   /** Sums the missing bytes, because weighted cached ones would not add up to exactly all. */
   readonly #sums = { bytes: 0, missingBytes: 0 };
   readonly #bytesByWorker = new Map<WorkerId, number>();
@@ -95,10 +112,9 @@ class Survey {
     const { files, unlistedDirectories, unreadableDirectories } = this.#found;
     const bytes = Math.round(this.#sums.bytes);
     const cachedBytes = Math.max(0, bytes - Math.ceil(this.#sums.missingBytes));
-    const isWhole = unlistedDirectories + unreadableDirectories === 0;
     const tenths = Math.floor((1000 * cachedBytes) / bytes);
     return {
-      percent: bytes === 0 ? (isWhole ? 100 : 0) : tenths / 10,
+      percent: bytes === 0 ? (isComplete(this.#found) ? 100 : 0) : tenths / 10,
       bytes,
       cachedBytes,
       files: Math.round(files),
@@ -106,6 +122,7 @@ class Survey {
       isEstimate: this.#isEstimate,
       unlistedDirectories: Math.ceil(unlistedDirectories),
       unreadableDirectories: Math.ceil(unreadableDirectories),
+      uncomputedOutputs: Math.ceil(this.#found.uncomputedOutputs),
       unresponsiveWorkers: [...this.#unresponsive].sort((a, b) => a - b),
       skippedLinks: this.#tree.skippedLinks,
     };
@@ -176,6 +193,7 @@ class Survey {
     for (const worker of found.unresponsive) this.#unresponsive.add(worker);
     for (const [index, { weight }] of [...own, ...indexed].entries()) {
       const { bytes = 0, cachedBytes = 0, workers = [] } = found.pieces[index] ?? {};
+      if (found.pieces[index]?.isUncomputed === true) this.#found.uncomputedOutputs += weight;
       this.#sums.bytes += weight * bytes;
       this.#sums.missingBytes += weight * (bytes - cachedBytes);
       for (const each of workers) addCount(this.#bytesByWorker, each.worker, weight * each.bytes);

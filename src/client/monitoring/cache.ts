@@ -6,7 +6,7 @@ import { isDataSetId } from "../../lib/ids.ts";
 import { masterApi } from "../../rpc/protocol/master-api.ts";
 import type { TopCounts } from "../../rpc/protocol/master/monitoring.ts";
 import { PathOperations } from "../paths.ts";
-import { type CacheSurvey, surveyCache } from "./cache-survey.ts";
+import { type CacheSurvey, isComplete, surveyCache } from "./cache-survey.ts";
 
 export interface MeasureOptions {
   /** Count every file, after a sync with the UFS if one is due. Otherwise a large tree is sampled. */
@@ -17,7 +17,7 @@ export interface MeasureOptions {
 }
 
 export interface WaitOptions {
-  /** From 0 to 100. */
+  /** Up to 100. See `percentErrorOf`. */
   readonly percent: number;
   /** With 0, there is one check, however long it takes. */
   readonly timeoutMs: number;
@@ -43,6 +43,15 @@ const minPauseMs = 500;
 /** However short the timeout, a wait has this long for its first estimate. */
 const firstResultMs = 30_000;
 
+/** Returns why one cannot wait for a percentage, if so. */
+export function percentErrorOf(percent: number): string | undefined {
+  if (!(percent >= 0 && percent <= 100)) return "expected a percentage from 0 to 100";
+  if (percent === 0 || percent > 1) return undefined;
+  // Whoever means 95 % by 0.95, or all by 1.0, would start a job on a cache that is almost empty.
+  const meant = Number((100 * percent).toPrecision(12));
+  return `expected a percentage above 1, not a fraction: for ${meant}%, write ${meant}`;
+}
+
 export class Cache extends PathOperations {
   /** @throws WeirError as `stat`; `PermissionDenied` if the path is a directory that cannot be listed */
   measure(path: string, options: MeasureOptions = {}): Promise<CacheSurvey> {
@@ -58,10 +67,9 @@ export class Cache extends PathOperations {
    */
   async waitFor(path: string, options: WaitOptions): Promise<CacheSurvey & { isReached: boolean }> {
     const { percent, timeoutMs, onSurvey } = options;
-    if (!(percent >= 0 && percent <= 100 && timeoutMs >= 0)) {
-      const expected = "a percentage from 0 to 100, and a timeout that is not negative";
-      throw new WeirError("InvalidArgument", `Cannot wait for the cache: expected ${expected}`);
-    }
+    const error = timeoutMs >= 0 ? percentErrorOf(percent) : "expected a timeout of 0 or more";
+    if (error !== undefined)
+      throw new WeirError("InvalidArgument", `Cannot wait for the cache: ${error}`);
     let last: CacheSurvey | undefined;
     const beganMs = performance.now();
     const check = async (signal: AbortSignal | undefined) => {
@@ -72,10 +80,10 @@ export class Cache extends PathOperations {
       if (last.isEstimate && !isNear) return false;
       if (last.isEstimate) onSurvey?.(last);
       last = await this.measure(path, { exact: true, signal });
-      const { bytes, cachedBytes, unlistedDirectories, unreadableDirectories } = last;
+      const { bytes, cachedBytes } = last;
       const isEnough =
         percent === 100 ? cachedBytes === bytes : 100 * cachedBytes >= percent * bytes;
-      return isEnough && unlistedDirectories + unreadableDirectories === 0;
+      return isEnough && isComplete(last);
     };
     const repeat = async (signal: AbortSignal) => {
       for (let startMs = performance.now(); !(await check(signal)); startMs = performance.now()) {

@@ -104,7 +104,7 @@ export class TreeBranches {
     return await this.#reach([{ path, status }], false);
   }
 
-  /** Divides any branch but a span of one piece. Removed directories are empty. */
+  /** Divides any branch but a span of one piece. */
   async divide(branch: Branch): Promise<Division> {
     if (branch.kind === "span") return { branches: spansOf(branch) };
     if (branch.kind === "link") return await this.#follow(branch);
@@ -119,7 +119,8 @@ export class TreeBranches {
     } catch (error) {
       if (inode === this.#top) throw error;
       if (hasCode(error, "PermissionDenied")) return { branches: [], unreadableDirectories: 1 };
-      if (hasCode(error, "NotFound")) return { branches: [] };
+      // Another directory may have taken its name since its parent was listed.
+      if (hasCode(error, "NotFound")) return { branches: [], unlistedDirectories: 1 };
       throw error;
     }
   }
@@ -158,6 +159,9 @@ export class TreeBranches {
       // The rows of a data set are claimed one by one, and a file's row is all that its entry has.
       const isRow = isIndexed(status) && kind === "file";
       if (mayRecur && !isRow && !this.#claim(plainIdOf(inode))) continue;
+      // Until its job has succeeded, an output is empty. Only the masters can tell it from an empty result.
+      if (status.lineageId !== undefined && (size === 0 || kind === "directory"))
+        found.push({ branches: [{ kind: "span", inode, offset: 0, size: 1 }] });
       if (isIndexed(status)) found.push(await this.#guarded(status, this.#open(inode, isOutside)));
       else if (kind === "directory") directories.push({ inode, path, isOutside });
       else if (kind === "file") found.push(fileOf(inode, size));

@@ -2,19 +2,22 @@
 import assert from "node:assert/strict";
 import { Cache } from "../../../src/client/monitoring/cache.ts";
 import type { Paths } from "../../../src/client/paths.ts";
+import { WeirError } from "../../../src/lib/errors.ts";
 
 interface Shape {
   /** The entries of a directory on each level. Each is a power of ten. */
   readonly fanOuts: readonly number[];
   /** Takes a file's number. */
   readonly isCached: (file: number) => boolean;
+  /** The inode id of a directory that is listed in its parent, but cannot be found. */
+  readonly gone?: number;
 }
 
 const fileBytes = 1000;
 /** An inode id is its level times this, plus its number on that level. */
 const perLevel = 2 ** 40;
 
-function clusterOf({ fanOuts, isCached }: Shape) {
+function clusterOf({ fanOuts, isCached, gone }: Shape) {
   const counts = { calls: 0, entries: 0, pieces: 0 };
   const levelOf = (inode: number) => Math.floor(inode / perLevel);
   const statusOf = (inode: number) =>
@@ -57,6 +60,8 @@ function clusterOf({ fanOuts, isCached }: Shape) {
     stat: () => Promise.resolve(statusOf(0)),
     read: ({ name }: { name: keyof typeof methods }, request: never) => {
       counts.calls++;
+      if (gone !== undefined && (request as { directory?: number }).directory === gone)
+        return Promise.reject(new WeirError("NotFound", "Cannot list it"));
       return Promise.resolve(methods[name](request));
     },
   };
@@ -90,6 +95,11 @@ describe("A survey of the cache", function () {
     const onSurvey = () => void (missing = -1);
     const reached = await cache.waitFor("/", { percent: 100, timeoutMs: 60_000, onSurvey });
     assert.deepEqual([reached.isReached, reached.isEstimate, reached.files], [true, false, 1e5]);
+  });
+
+  it("does not let a wait succeed on a count during which a directory has vanished", async () => {
+    const { cache } = clusterOf({ fanOuts: [10, 10], isCached: () => true, gone: perLevel + 3 });
+    assert.equal((await cache.waitFor("/", { percent: 100, timeoutMs: 0 })).isReached, false);
   });
 
   it("counts exactly only when the estimate is near the goal", async () => {

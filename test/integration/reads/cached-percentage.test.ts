@@ -71,10 +71,12 @@ describe("The cached percentage", function () {
     const { stdout } = await fs("cached", "/tree");
     assert.equal(stdout, "/tree: 25% cached, 1.00 kB of 4.00 kB in 3 files\n");
     assert.deepEqual([await gate("/tree", "25%"), await gate("/tree", "25.1")], [0, 1]);
-    assert.deepEqual([await gate("/tree", "101"), await gate("/missing", "1")], [64, 2]);
+    assert.deepEqual([await gate("/tree", "101"), await gate("/missing", "2")], [64, 2]);
     const fraction = await fs("cached", "/tree", "--wait", "0.95");
-    assert.match(fraction.stderr, /write 95, or 0\.95%/);
-    assert.deepEqual([fraction.status, await gate("/tree", "0.95%")], [64, 0]);
+    assert.match(fraction.stderr, /for 95%, write 95/);
+    assert.deepEqual([fraction.status, await gate("/tree", "1.0")], [64, 64]);
+    const refused = await gateway.fetch("/api/v1/files/cached?path=/tree&wait=0.95");
+    assert.deepEqual([refused.status, /write 95/.test(await refused.text())], [400, true]);
     const late = await fs("cached", "/tree", "--wait", "100", "--timeout", "1s");
     assert.deepEqual([late.status, late.stderr], [1, "100% is not reached\n"]);
     const waiting = cached("/tree", "--wait", "100");
@@ -94,6 +96,20 @@ describe("The cached percentage", function () {
     assert.equal(await gate("/growing", "100"), 0);
     await store({ "growing/sub/c": 1000 });
     assert.equal(await gate("/growing", "100"), 1);
+  });
+
+  it("does not pass a gate before a job has produced its output, which may be empty", async () => {
+    await client.mkdir("/made");
+    const outputs = ["--out", "/made/file", "--out", "/made/tree/"];
+    const job = (...flags: string[]) =>
+      weirJson(cluster.configPath, "run", ...flags, ...outputs, "--stdout", "--shell", "true");
+    await job("--record-only");
+    assert.deepEqual(
+      [await gate("/made", "100"), (await cached("/made")).uncomputedOutputs],
+      [1, 2],
+    );
+    await job();
+    assert.equal(await gate("/made", "100"), 0);
   });
 
   for (const [top, ...flags] of [["/links"], ["/frozen", "--immutable"]] as const) {

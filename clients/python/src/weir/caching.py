@@ -21,7 +21,8 @@ class Cached:
         percent: The cached percentage of `size`, rounded down to a tenth.
         size: The bytes of all files, including the targets of symbolic links.
         estimated: Whether the figures come from a sample.
-        complete: False if Weir has yet to list some directories, or you may not list them.
+        complete: False if Weir has yet to list some directories, you may not list them, or a job
+            has yet to produce its output.
         unresponsive_workers: The ids of workers whose data counts as not cached.
     """
 
@@ -49,6 +50,7 @@ def wait_cached(
     One count must fit in the client's `timeout`, so raise that for many millions of files.
 
     Args:
+        percent: Up to 100. A fraction, such as 0.95 or 1.0, is refused.
         timeout: Seconds. With 0, there is one check.
 
     Raises `WeirError` with the code "DeadlineExceeded" at the timeout.
@@ -85,6 +87,6 @@ def _cached_of(response: dict[str, Any]) -> Cached:
 def _reason_of(found: Cached) -> str:
     reasons = [f"{'about ' if found.estimated else ''}{found.percent}% is cached"]
     if not found.complete:
-        reasons.append("some directories are unlisted or unreadable")
+        reasons.append("directories are unlisted or unreadable, or jobs have yet to succeed")
     reasons += [f"worker {each} does not respond" for each in found.unresponsive_workers]
     return "; ".join(reasons)

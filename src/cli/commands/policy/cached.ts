@@ -1,7 +1,8 @@
 /** `weir fs cached`: how much of a tree is cached, also as a gate for scripts. */
 import { InvalidArgumentError, type Command } from "commander";
 import { cachedDataOf } from "../../../api/cache.ts";
-import type { CacheSurvey } from "../../../client/monitoring/cache-survey.ts";
+import { percentErrorOf } from "../../../client/monitoring/cache.ts";
+import { type CacheSurvey, isComplete } from "../../../client/monitoring/cache-survey.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
 import { quoteName } from "../../../lib/printable.ts";
 import { withPaths } from "../../attempt.ts";
@@ -64,31 +65,29 @@ export function registerCached(command: AddCommand, context: CliContext): void {
 
 function parsePercent(text: string): number {
   const value = /^\d+(\.\d+)? ?%?$/.test(text) ? Number.parseFloat(text) : Number.NaN;
-  // Whoever means 95 % by 0.95 would otherwise start a job on a cache that is almost empty.
-  if (value > 0 && value < 1 && !text.endsWith("%")) {
-    const meant = Number((100 * value).toPrecision(12));
-    throw new InvalidArgumentError(`expected a percentage: write ${meant}, or ${text.trim()}%`);
-  }
-  if (value <= 100) return value;
-  throw new InvalidArgumentError("expected a percentage from 0 to 100");
+  const error = percentErrorOf(value);
+  if (error !== undefined) throw new InvalidArgumentError(error);
+  return value;
 }
 
 /** Says why a wait for `goal` percent has failed, although the survey may show that much. */
 function verdictOf(survey: CacheSurvey, goal: number): string {
   if (survey.unreadableDirectories > 0)
     return "cannot be confirmed while you may not list the whole tree";
+  if (survey.uncomputedOutputs > 0) return "cannot be confirmed before the jobs have succeeded";
   const isUnconfirmed = survey.isEstimate && survey.percent >= goal;
   return isUnconfirmed ? "is not confirmed by an exact count yet" : "is not reached";
 }
 
-function percentText({ percent, isEstimate, unlistedDirectories }: CacheSurvey): string {
-  const isBound = unlistedDirectories > 0 && percent > 0;
+function percentText(survey: CacheSurvey): string {
+  const { percent, isEstimate, unlistedDirectories, uncomputedOutputs } = survey;
+  const isBound = unlistedDirectories + uncomputedOutputs > 0 && percent > 0;
   return `${isBound ? "at most " : ""}${isEstimate ? "about " : ""}${percent}%`;
 }
 
 function linesOf(path: string, survey: CacheSurvey): string[] {
-  const { bytes, cachedBytes, files, unlistedDirectories, unreadableDirectories } = survey;
-  const bound = unlistedDirectories + unreadableDirectories > 0 ? "at least " : "";
+  const { bytes, cachedBytes, files } = survey;
+  const bound = isComplete(survey) ? "" : "at least ";
   const amounts = `${bytesText(cachedBytes)} of ${bound}${bytesText(bytes)}`;
   return [
     `${quoteName(showPath(path))}: ${percentText(survey)} cached, ${amounts} in ${countOf(files, "file")}`,
@@ -106,6 +105,8 @@ function obstaclesOf(survey: CacheSurvey): string[] {
       (id) => `worker ${id} does not respond, so its data counts as not cached`,
     ),
     unlisted > 0 && `not cached: the files of ${directories(unlisted)} that Weir has yet to list`,
+    survey.uncomputedOutputs > 0 &&
+      `not cached: ${countOf(survey.uncomputedOutputs, "output")} of jobs that have yet to succeed`,
     unreadable > 0 && `not counted: ${directories(unreadable)} that you may not list`,
   ].filter((line) => line !== false);
 }

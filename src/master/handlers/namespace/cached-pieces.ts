@@ -80,9 +80,16 @@ export function serveCachedPieces(server: MasterServer, parts: MasterParts): voi
       ),
       ...objects.map((object) => partsOfObject(lookup, object, blockSizeBytes)),
     ]);
+    const uncomputed = inodes.map((id) => {
+      const inode = inodeOf(metastore, id);
+      return (inode !== undefined && isUncomputed(metastore, inode)) || undefined;
+    });
     metastore.evictReadAhead(keys);
     const unresponsive = lookup.unresponsiveSince(startMs);
-    return { pieces: found.map((each) => each && sumOf(each, unresponsive)), unresponsive };
+    const pieces = found.map(
+      (each, i) => each && { ...sumOf(each, unresponsive), isUncomputed: uncomputed[i] },
+    );
+    return { pieces, unresponsive };
   });
 }
 
@@ -92,6 +99,7 @@ async function partsOfFile(
   { inode, offset }: { readonly inode: InodeId; readonly offset: number },
 ): Promise<Part[]> {
   const found: Part[] = [];
+  if (inodeOf(metastore, inode)?.kind === "directory") return found;
   for (let at: number | undefined = offset; at !== undefined;) {
     const layout = await layouts.layoutOf(inode, at, offset + pieceBytes - at, layoutPageExtents);
     const file = inodeOf(metastore, inode);

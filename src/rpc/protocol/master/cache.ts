@@ -15,6 +15,8 @@ const cachedPiece = struct({
   /** On at least one worker that responds. A hole counts as cached. */
   cachedBytes: unsigned(),
   workers: list(struct({ worker: workerId, bytes: unsigned() })),
+  /** An output whose job has yet to succeed. It may be a directory. */
+  isUncomputed: optional(boolean),
 });
 
 export const cacheMethods = {

@@ -24,6 +24,7 @@ type Sums = Record<Key, number>;
 /** A sample with the place of its file. `directory` is the parent, or the root of a data set. */
 interface Placed extends Occupied {
   readonly directory: InodeId | undefined;
+  readonly owner?: number;
   /** Below the directory of the request. Undefined if it is elsewhere, and null if the file is gone. */
   readonly path: string | null | undefined;
 }
@@ -52,8 +53,10 @@ export async function topOf(
   const total = noSums();
   for (const [key, all] of placed) {
     const isFetch = key === "missBytes" || key === "fetchRequests";
-    for (const { uid, path, amount } of isFetch ? all.flatMap(blame) : all) {
+    for (const { uid: user, owner, path, amount } of isFetch ? all.flatMap(blame) : all) {
       if (path === undefined) continue;
+      // Pins and loads have no reader. Their requests go to the user who then occupies the space.
+      const uid = user ?? (key === "fetchRequests" ? owner : undefined);
       const shown = caller === "superuser" || uid === caller.uid ? uid : undefined;
       users.getOrInsertComputed(shown, noSums)[key] += amount;
       paths.getOrInsertComputed(path, noSums)[key] += amount;
@@ -103,7 +106,7 @@ function placer(reader: StateReader, { directory: top, depth, caller }: Request)
       return { ...sample, directory: undefined, path: top === rootInodeId ? null : undefined };
     const directory = file.kind === "file" ? primaryLinkOf(reader, file.id)?.parent : file.id;
     const prefix = prefixOf(file.id);
-    return { ...sample, directory, path: prefix && prefix.path };
+    return { ...sample, directory, owner: file.uid, path: prefix && prefix.path };
   };
 }
 

@@ -122,6 +122,14 @@ describe("weir top [needs: fuse] [needs: root]", function () {
     await eventually("the occupied bytes", owns, 30_000);
   });
 
+  it("counts the requests of a pin for the owner, and refuses a long window in plain words", async () => {
+    const name = await world.attach({ files: 2, perDirectory: 2, fileBytes: 1000 });
+    await world.command("policy", "set", `/${name}`, "--pin");
+    await shows(`/${name}`, { [(await admin.stat(`/${name}`)).uid]: { fetchRequests: 2 } });
+    const { status, stderr } = await weir(world.cluster.configPath, "top", "--window", "1h");
+    assert.deepEqual([status, /expected at most 5 min/.test(stderr)], [64, true]);
+  });
+
   it("shows an ordinary user no private path and no other user", async () => {
     const get = async (uid: number, query: string) =>
       gateway.fetch(`/api/v1/top?windowMs=300000&depth=9&${query}`, { token: await tokenOf(uid) });

@@ -1,5 +1,5 @@
 /** `weir top`: the users and paths that use the cache the most, like top(1). */
-import { type Command, Option } from "commander";
+import { type Command, InvalidArgumentError, Option } from "commander";
 import { topOf } from "../../../api/cache.ts";
 import type { Top, TopRow } from "../../../api/schemas/cache.ts";
 import type { WeirClient } from "../../../client/client.ts";
@@ -8,7 +8,7 @@ import { sleep } from "../../../lib/clock.ts";
 import { hasCode } from "../../../lib/errors.ts";
 import { printableLayout } from "../../../lib/printable.ts";
 import { spanText } from "../../../lib/units.ts";
-import { maxTopRows } from "../../../rpc/protocol/master/monitoring.ts";
+import { maxTopRows, maxWindowMs } from "../../../rpc/protocol/master/monitoring.ts";
 import { withPaths } from "../../attempt.ts";
 import { type CliContext, type CommonOptions, commandsBelow, withActingAs } from "../../context.ts";
 import { countText, type Output, printResult, table } from "../../format/output.ts";
@@ -36,7 +36,7 @@ const legend = `
 Columns:
   READ, WRITTEN   Bytes of clients and jobs, without the page cache. Passthrough counts whole files.
   MISSED          Bytes that were fetched from the UFS for readers
-  GETS            Read requests to the UFS, also for loads
+  GETS            Read requests to the UFS. Those of pins and loads count for the file's owner.
   OCCUPIED        Bytes in the workers' tiers now, with all replicas. The user is the file's owner.
 
 Where many files are in use, the figures are estimates from a sample.
@@ -58,7 +58,7 @@ export function registerTop(program: Command, context: CliContext): void {
   );
   withActingAs(command)
     .option("-d, --depth <levels>", "Sum up at this depth below the path", parseNumber, 2)
-    .option("--window <duration>", "Look back this far, up to 5min (default: 1min)", parseDuration)
+    .option("--window <duration>", "Look back this far, up to 5min (default: 1min)", parseWindow)
     .option("-n, --limit <rows>", "Rows of each table (default: 10)", integerUpTo(maxTopRows))
     .addOption(new Option("--sort <column>", "Order by one column").choices(Object.keys(columns)))
     .option("--once", "Print once, also on a terminal")
@@ -86,6 +86,14 @@ export function registerTop(program: Command, context: CliContext): void {
         }
       }),
     );
+}
+
+function parseWindow(text: string): number {
+  const windowMs = parseDuration(text);
+  if (windowMs <= maxWindowMs) return windowMs;
+  throw new InvalidArgumentError(
+    `expected at most ${spanText(maxWindowMs)}; the metrics go further back`,
+  );
 }
 
 async function showLive(

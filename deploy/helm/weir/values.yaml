@@ -174,6 +174,7 @@ datasets:
   #     allowShared: false
   #     allowPin: false
   #     allowedCache: 1Ti # limits its Datasets together, which may pin and reserve space within it
+  #     allowedShares: 20 # how many of its Datasets may have a cacheShare
   namespaces: {}
   # The remaining lists apply to the cluster's own namespace, which may use the workers' identity.
   # The storage that Datasets may mount, with everything below it. `s3://` allows all buckets.

@@ -7,6 +7,7 @@ import type { V1Pod } from "@kubernetes/client-node";
 import { WeirClient } from "../../../src/client/client.ts";
 import { measureCache } from "../../../src/kubernetes/operator/dataset/cache.ts";
 import {
+  ensureDatasetShare,
   ensureNamespaceShare,
   ensureShare,
 } from "../../../src/kubernetes/operator/dataset/cache-share.ts";
@@ -110,6 +111,25 @@ describe("A Dataset on a real cluster", () => {
     };
     assert.deepEqual(await apply({ allowedCache: "8Mi" }, 8 * MiB), [8, 4, 4]);
     assert.deepEqual(await apply({}), []);
+  });
+
+  it("gets no share of its own once its namespace has as many as it may", async () => {
+    const rules = { namespaces: { team: { allowedCache: "8Mi", allowedShares: 2 } } };
+    const policy = datasetPolicyOf({ "datasets.json": JSON.stringify(rules) });
+    const applyAll = async (share?: { minBytes: number; maxBytes: undefined }) => {
+      const results = ["small", "large", "linking"].map((name) => {
+        const dataset = identityOf(passFor(name).resource);
+        const team = { ...dataset, cluster: { ...dataset.cluster, namespace: "weir" } };
+        return ensureDatasetShare(client, policy, team, share).catch(String);
+      });
+      return (await Promise.all(results)).filter((each) => each !== undefined);
+    };
+    for (const minBytes of [MiB, 2 * MiB]) {
+      const refusals = await applyAll({ minBytes, maxBytes: undefined });
+      assert.equal(refusals.length, 1);
+      assert.match(refusals[0]!, /already has 2.*team\.allowedShares/);
+    }
+    assert.deepEqual([await applyAll(), await client.policies.shares()], [[], []]);
   });
 
   it("is preloaded again once a worker's new pod is ready", async () => {

@@ -11,7 +11,7 @@ import { kubernetesError } from "../../client.ts";
 import { type Admin, withAdmin } from "../admin.ts";
 import { pollMs, runController } from "../controller.ts";
 import type { OperatorContext } from "../resource.ts";
-import { ensureNamespaceShare, ensureShare } from "./cache-share.ts";
+import { ensureDatasetShare, ensureNamespaceShare } from "./cache-share.ts";
 import { labelNodes, measureCache } from "./cache.ts";
 import { identityOf, pathOf } from "./identity.ts";
 import { listDatasets, readPolicy } from "./lookup.ts";
@@ -99,7 +99,7 @@ async function applySpec(pass: DatasetPass, admin: Admin, policy: DatasetPolicy)
     const mount = await ensureMount(pass, client, chosen);
     await updateVolume(pass, volume, access);
     await ensureNamespaceShare(client, policy, dataset);
-    await ensureShare(client, mount.path, cacheShareOf(resource.spec));
+    await ensureDatasetShare(client, policy, dataset, cacheShareOf(resource.spec));
     await ensurePin(client, mount.path, resource.spec.pin);
     requireHealthy(mount);
     return volume;

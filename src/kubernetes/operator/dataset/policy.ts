@@ -41,6 +41,8 @@ const rulesSchema = z.object({
   allowPin: flag,
   /** A quantity: the most that all Datasets of the namespace keep cached. */
   allowedCache: z.union([z.string(), z.number()]).optional(),
+  /** How many of the namespace's Datasets may have a `cacheShare`. */
+  allowedShares: z.int().min(0).default(20),
 });
 type Rules = z.infer<typeof rulesSchema>;
 type Check = readonly [setting: keyof Rules, action: string, isAllowed: boolean];
@@ -139,6 +141,11 @@ export function cacheShareOf({
 /** Returns the maximum of the share that has all Datasets of a team's namespace, if there is one. */
 export function allowedCacheOf(policy: DatasetPolicy, namespace: string): number | undefined {
   return sizeOf(teamRulesOf(policy, namespace)?.allowedCache);
+}
+
+/** Returns how many Datasets of a team's namespace may have a share of their own. */
+export function allowedSharesOf(policy: DatasetPolicy, namespace: string): number {
+  return teamRulesOf(policy, namespace)?.allowedShares ?? 0;
 }
 
 function sizeOf(quantity: string | number | undefined): number | undefined {

@@ -5,7 +5,7 @@ import type { ShareInfo } from "../rpc/protocol/types/cache-shares.ts";
 import { emptyReport, pathInMount } from "../rpc/protocol/types/restores.ts";
 import { uidOf } from "../rpc/protocol/namespace.ts";
 import type { SkippedLinks } from "../rpc/protocol/links.ts";
-import type { PathPolicy as StoredPolicy } from "../rpc/protocol/path-policy.ts";
+import type { PathPolicy as StoredPolicy, PolicySources } from "../rpc/protocol/path-policy.ts";
 import { epochMsOf, pick } from "./fields.ts";
 import { toApiMessage, toApiPath } from "./paths.ts";
 import type { DataJob } from "./schemas/data-jobs.ts";
@@ -13,16 +13,18 @@ import type { CacheShare, DataPolicy, PathPolicy } from "./schemas/policies.ts";
 
 /** Reads the policies and the usage of a namespace path. */
 export async function policyAt({ policies }: WeirClient, path: string): Promise<PathPolicy> {
-  const [{ own, effective, replicas }, { usage, complete, kept }] = await Promise.all([
+  const [{ own, effective, replicas, inactive }, { usage, complete, kept }] = await Promise.all([
     policies.get(path),
     policies.usage(path),
   ]);
-  const sources = Object.fromEntries(effective.sources.map((at) => [at.key, toApiPath(at.path)]));
+  const pathsOf = (sources: PolicySources) =>
+    Object.fromEntries(sources.map((at) => [at.key, toApiPath(at.path)]));
   const totals = pick(usage, "bytes", "unpersistedBytes", "files", "directories");
   return {
     own: shownPolicy(own),
     effective: shownPolicy(effective.policy),
-    sources,
+    sources: pathsOf(effective.sources),
+    inactive: inactive.length === 0 ? undefined : pathsOf(inactive),
     replicas,
     usage: { ...totals, complete },
     kept,

@@ -34,10 +34,16 @@ const decimalBytes = { "": 1, B: 1, kB: 1e3, MB: 1e6, GB: 1e9, TB: 1e12, PB: 1e1
 const binaryBytes = { KiB: 2 ** 10, MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40, PiB: 2 ** 50 };
 const timeUnits = { ms: 1, s: 1000, min: 60_000, h: 3_600_000, d: 86_400_000, w: 604_800_000 };
 
-/** Bytes: `10GiB`, `500 MB` or `4096`. */
+/** As Kubernetes writes them. `10G` is not accepted, because programs disagree on its meaning. */
+const shortBinaryBytes = Object.fromEntries(
+  Object.entries(binaryBytes).map(([unit, bytes]) => [unit.slice(0, -1), bytes]),
+);
+
+/** Bytes: `10GiB`, `10Gi`, `500 MB` or `4096`. */
 export const size = quantity("a size such as 4096, 500MB or 10GiB", {
   ...decimalBytes,
   ...binaryBytes,
+  ...shortBinaryBytes,
 });
 
 /** A number of things: `1M`, `250k` or `7`. */

@@ -58,6 +58,10 @@ export const pathPolicy = z.object({
   own: policy.describe("Set on this path"),
   effective: policy.describe("Including inherited settings"),
   sources: z.record(z.string(), shownPath).describe("Where each effective key is set"),
+  inactive: z
+    .record(z.string(), shownPath)
+    .optional()
+    .describe("Where an owner's `pin` or `replication` is set that lacks a share of the cache"),
   replicas: z.object({ present: count, min: count, max: count.optional() }).optional(),
   usage: z.object({
     bytes: totalBytes,

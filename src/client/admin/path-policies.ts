@@ -10,6 +10,7 @@ import {
   noPolicy,
   type PathPolicy,
   type PolicyKey,
+  type PolicySources,
 } from "../../rpc/protocol/path-policy.ts";
 import type { ShareInfo } from "../../rpc/protocol/types/cache-shares.ts";
 import { pagesOf } from "../../lib/collections/pages.ts";
@@ -30,6 +31,15 @@ export interface SetPolicy {
   /** Empty if the inode is being removed. */
   readonly path: string;
   readonly policy: PathPolicy;
+}
+
+export interface PoliciesOfPath {
+  readonly own: PathPolicy;
+  readonly effective: EffectivePolicy;
+  /** The owners' pins and minimum replica counts that have no effect, for lack of a share of the cache. */
+  readonly inactive: PolicySources;
+  /** Only for a file that is not empty. */
+  readonly replicas?: FileReplicas | undefined;
 }
 
 export interface TtlClock {
@@ -79,15 +89,13 @@ export class PathPolicies extends PathOperations {
     return await linkTargets(this.paths, { path, status }, limits);
   }
 
-  /** Returns a path's own and effective policies and, for a non-empty file, its replica count. */
-  async get(
-    path: string,
-  ): Promise<{ own: PathPolicy; effective: EffectivePolicy; replicas?: FileReplicas | undefined }> {
+  async get(path: string): Promise<PoliciesOfPath> {
     const { inode } = await this.paths.stat(path);
     const request = { inode, consistency: "linearizable" } as const;
     const { shareSource, effective, ...found } = await this.paths.read(masterApi.policyOf, request);
     const share = shareSource === undefined ? [] : [{ ...shareSource, key: "cacheShare" as const }];
-    return { ...found, effective: { ...effective, sources: [...effective.sources, ...share] } };
+    const sources = [...effective.sources, ...share];
+    return { ...found, effective: { ...effective, sources }, inactive: found.inactive ?? [] };
   }
 
   /** Returns the shares of the cache whose paths the caller may know, sorted by path. */

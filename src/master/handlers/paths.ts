@@ -7,6 +7,7 @@ import { inodeKey, ttlClockKey } from "../state/core/keys.ts";
 import { type Inode, stateClock } from "../state/core/model.ts";
 import {
   effectiveOf,
+  inactiveOf,
   nearestValue,
   ownPolicy,
   shareOf,
@@ -63,6 +64,7 @@ export function servePaths(server: MasterServer, parts: MasterParts): void {
         own: ownPolicy(metastore, node) ?? noPolicy,
         effective: { policy, sources: sources.filter(({ key }) => key !== "cacheShare") },
         shareSource: sources.find(({ key }) => key === "cacheShare"),
+        inactive: inactiveOf(metastore, inode),
       };
       const refusal = writebackErrorOf(metastore, node);
       return { ...response, replicas: await replicasOf(node, call.signal), refusal };

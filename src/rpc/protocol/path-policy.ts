@@ -119,9 +119,15 @@ export const noPolicy: PathPolicy = {
   quota: undefined,
 };
 
+/** Says where policies are set. */
+export const policySources = list(
+  struct({ key: policyKey, inode: unsigned<InodeId>(), path: name }),
+);
+export type PolicySources = Infer<typeof policySources>;
+
 /** The policy in effect for a path, including inherited settings, and where each one was set. */
 export const effectivePolicy = struct({
   policy: pathPolicy,
-  sources: list(struct({ key: policyKey, inode: unsigned<InodeId>(), path: name })),
+  sources: policySources,
 });
 export type EffectivePolicy = Infer<typeof effectivePolicy>;

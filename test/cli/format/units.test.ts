@@ -6,6 +6,7 @@ import { spanText } from "../../../src/lib/units.ts";
 describe("numeric arguments", () => {
   it("are parsed with their units", () => {
     assert.equal(parseSize("10GiB"), 10 * 2 ** 30);
+    assert.equal(parseSize("10Gi"), 10 * 2 ** 30);
     assert.equal(parseSize("1.5 kB"), 1500);
     assert.equal(parseSize("4096"), 4096);
     assert.equal(parseNumber("1M"), 1_000_000);
@@ -15,7 +16,7 @@ describe("numeric arguments", () => {
   });
 
   it("are rejected if the unit is unknown or the number is invalid", () => {
-    const bad = ["", "GiB", "-1", "1e3", "10gib", "1 2", "0x10", "9999999PiB", "NaN"];
+    const bad = ["", "GiB", "-1", "1e3", "10gib", "10G", "1 2", "0x10", "9999999PiB", "NaN"];
     for (const text of bad) assert.throws(() => parseSize(text), /expected a size/, text);
     assert.throws(() => parseDuration("5 m"), /expected a duration/);
     assert.throws(() => parseNumber("1MB"), /expected a number/);

@@ -71,10 +71,10 @@ function registerReading(command: AddCommand, context: CliContext): void {
           printResult(output, { ...found, setOn: found.setOn && showPath(found.setOn) }, syncText);
           return;
         }
-        const { own, effective, replicas } = await client.policies.get(at);
+        const { own, effective, replicas, inactive } = await client.policies.get(at);
         const text = options.own
           ? effectiveSheet({ policy: own, sources: [] }, at)
-          : effectiveSheet(effective, at, replicas);
+          : effectiveSheet(effective, at, { replicas, inactive });
         await printPathPolicy(output, client, at, text);
       }),
     );
@@ -205,12 +205,12 @@ function registerSetting(command: AddCommand, context: CliContext): void {
     .option(
       "--cache-min <size>",
       "Share of the cache that other data does not displace",
-      orNone(parseSize),
+      orNone(parseShare),
     )
     .option(
       "--cache-max <size>",
       "Maximum share of the cache, within which owners may pin",
-      orNone(parseSize),
+      orNone(parseShare),
     )
     .option("--quota-bytes <size>", "Maximum total file size", orNone(parseSize))
     .option("--quota-inodes <count>", "Maximum number of files and directories", number)
@@ -231,8 +231,7 @@ function registerSetting(command: AddCommand, context: CliContext): void {
         const links = await setPolicy(client, parsePath(path), policy, parts);
         for (const line of skippedLinkLines(links?.skipped)) printNotice(context.stderr, line);
         if (links?.complete === false) printNotice(context.stderr, unsearchedHint);
-        const shares = hasAnyField(parts.cacheShare) ? await client.policies.shares() : [];
-        if (shares.some((each) => each.isOvercommitted))
+        if (await reducesMinimums(client, parsePath(path), options))
           printNotice(context.stderr, overcommittedHint);
         const warning = policy.pin === undefined ? "" : await pinWarning(client, policy.pin.medium);
         await printPathPolicy(output, client, parsePath(path), warning);
@@ -251,6 +250,29 @@ function registerSetting(command: AddCommand, context: CliContext): void {
 /** Extends a parser to accept `none`. */
 function orNone(parse: (text: string) => number): (text: string) => number | "none" {
   return (text) => (text === "none" ? text : parse(text));
+}
+
+/** Whoever types 100 means a larger unit, and a share of 100 bytes would evict all of the team's data. */
+function parseShare(text: string): number {
+  const bytes = parseSize(text);
+  if (bytes === 0 || bytes >= 2 ** 20 || /[a-z]/i.test(text)) return bytes;
+  throw new InvalidArgumentError(`expected a unit, such as ${text.trim()}GiB or ${text.trim()}MB`);
+}
+
+/** Returns whether the limits that were just set leave the share's own minimum, or a nested one, short. */
+async function reducesMinimums(client: WeirClient, path: string, options: SetOptions) {
+  const [hasMin, hasMax] = [options.cacheMin, options.cacheMax].map(
+    (each) => typeof each === "number",
+  );
+  if (!hasMin && !hasMax) return false;
+  const [{ inode }, shares] = await Promise.all([client.stat(path), client.policies.shares()]);
+  const own = shares.find(({ id }) => id === inode);
+  if (own?.path === undefined) return false;
+  return shares.some(
+    (each) =>
+      each.isOvercommitted &&
+      (each === own ? hasMin : hasMax && isWithin(each.path ?? "", own.path!)),
+  );
 }
 
 /** Returns a warning if no live worker has a tier for a pin, and otherwise an empty string. */

@@ -7,6 +7,7 @@ import {
   type EffectivePolicy,
   type PathPolicy,
   type PolicyKey,
+  type PolicySources,
   policyKeys,
 } from "../../../rpc/protocol/path-policy.ts";
 import { bytesText } from "../../../lib/bytes-text.ts";
@@ -39,14 +40,14 @@ const texts: { readonly [K in PolicyKey]: (value: NonNullable<PathPolicy[K]>) =>
     joinParts([
       medium === undefined ? "yes" : `in ${medium}`,
       sources && "linked from a pinned tree",
-      needsShare && "within a share",
+      needsShare && "only within a share",
     ]),
   ttl: ({ seconds, action }) => `${action} after ${spanText(seconds * 1000)}`,
   replication: ({ min, max, needsShare }) =>
     joinParts([
       min === 0 && max !== undefined ? "" : `at least ${min}`,
       max === undefined ? "" : `at most ${max}`,
-      needsShare && "within a share",
+      needsShare && "only within a share",
     ]),
   writeType: (value) => value,
   readType: (value) => value,
@@ -91,13 +92,20 @@ export function policyLines(policy: PathPolicy): [name: string, value: string][]
 export function effectiveSheet(
   { policy, sources }: EffectivePolicy,
   path: string,
-  replicas?: FileReplicas,
+  {
+    replicas,
+    inactive = [],
+  }: { replicas?: FileReplicas | undefined; inactive?: PolicySources } = {},
 ): string {
   const from = new Map(sources.map((source) => [keyNames[source.key], source.path]));
   const lines = policyLines(policy).map(([name, value]): [string, string] => {
     const source = from.get(name) ?? path;
     return [name, source === path ? value : `${value} (from ${showPath(source)})`];
   });
+  for (const { key, path: source } of inactive) {
+    const setOn = source === path ? "" : ` (from ${showPath(source)})`;
+    lines.push([keyNames[key], `no effect outside a share of the cache with a maximum${setOn}`]);
+  }
   const shown = sheet([...lines, ["replicas", replicas && replicasText(replicas)]]);
   return lines.length === 0 ? `No policy applies here\n${shown}` : shown;
 }

@@ -14,6 +14,7 @@ import {
   pathPolicy,
   type PolicyKey,
   policyKeys,
+  type PolicySources,
 } from "../../../rpc/protocol/path-policy.ts";
 import { noShare, type ShareId } from "../../../rpc/protocol/types/cache-shares.ts";
 import type { PointReader } from "../../metastore/types.ts";
@@ -196,6 +197,22 @@ export function effectiveOf(reader: PointReader, id: InodeId): EffectivePolicy {
     return [{ key, inode: source, path: pathOf(reader, source) ?? "" }];
   });
   return { policy: { ...noPolicy, ...policy }, sources };
+}
+
+/** Returns the policies that `nearest` skips, because they need a share of the cache and have none. */
+export function inactiveOf(reader: PointReader, id: InodeId): PolicySources {
+  const found = new Map<PolicyKey, InodeId | undefined>();
+  for (const at of ancestorsOf(reader, id)) {
+    const inode = inodeOf(reader, at);
+    const policy = inode && ownPolicy(reader, inode);
+    for (const key of ["pin", "replication"] as const) {
+      if (policy?.[key] === undefined || found.has(key)) continue;
+      found.set(key, needsShare(policy, key) && !isLimited(reader, at) ? at : undefined);
+    }
+  }
+  return [...found].flatMap(([key, inode]) =>
+    inode === undefined ? [] : { key, inode, path: pathOf(reader, inode) ?? "" },
+  );
 }
 
 /** Returns the quota that is set on the directory itself. */

@@ -22,7 +22,7 @@ import { shareInfo } from "../types/cache-shares.ts";
 import { fileLayout } from "../types/layouts.ts";
 import { medium } from "../types/workers.ts";
 import { blockToken } from "../../../security/block-tokens.ts";
-import { effectivePolicy, pathPolicy } from "../path-policy.ts";
+import { effectivePolicy, pathPolicy, policySources } from "../path-policy.ts";
 import { consistency, appliedIndex, holder, nothing, optionalCaller } from "./fields.ts";
 
 /** `read` reads a file or lists a directory, and `create` adds a file to a directory. */
@@ -134,6 +134,8 @@ export const pathMethods = {
       refusal: appended(text),
       /** Where `cacheShare` is set. Older clients would fail on that key in `effective.sources`. */
       shareSource: fieldSince(18, struct({ inode, path: name })),
+      /** The owners' policies that would apply within a share of the cache. */
+      inactive: fieldSince(18, policySources),
     }),
   ),
   /** Lists the actions on a file or directory that the masters would accept from the caller now. */

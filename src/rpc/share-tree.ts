@@ -111,6 +111,11 @@ export class ShareTree {
     return this.#shares.get(limiter)!.max![use] - this.totalOf(limiter)[use];
   }
 
+  /** Returns how much more room a load has than `roomIn` says. */
+  spareIn(limiter: ShareId): number {
+    return this.#shares.get(limiter)!.max!.spareBytes;
+  }
+
   /** Returns whether a minimum covers a share's data, even with `moreBytes`. */
   isWithinMin(id: ShareId, moreBytes = 0): boolean {
     const covers = (part: Part) =>
@@ -172,8 +177,9 @@ export class ShareTree {
   /**
    * Returns how much a load can bring into a share before it evicts its own files. That starts at the
    * share's maximum, or when the cache is full and no other share is further over its minimum.
+   * @param options.isFree The load fits in the share's free space, so no part of a maximum applies.
    */
-  loadRoomOf(id: ShareId, capacityBytes: number): number {
+  loadRoomOf(id: ShareId, capacityBytes: number, { isFree = false } = {}): number {
     const path = this.#pathOf(id);
     let spaceBytes = capacityBytes;
     for (const part of path.toReversed()) {
@@ -186,7 +192,8 @@ export class ShareTree {
         );
       const total = spaceBytes;
       const over = highestFitting(total, (each) => part.minBytes + each + keptAt(each) <= total);
-      spaceBytes = Math.min(total - keptAt(over), part.max?.loadBytes ?? Infinity);
+      const maxBytes = isFree ? undefined : part.max?.loadBytes;
+      spaceBytes = Math.min(total - keptAt(over), maxBytes ?? Infinity);
     }
     return spaceBytes - heldOf(this.#useOf(path[0]!));
   }

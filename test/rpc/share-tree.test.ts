@@ -10,7 +10,14 @@ describe("the shares of one worker", () => {
     max:
       limit === undefined
         ? undefined
-        : { bytes: limit, pinnedBytes: limit, copyBytes: 0, loadBytes: limit, exceeded: [] },
+        : {
+            bytes: limit,
+            pinnedBytes: limit,
+            copyBytes: 0,
+            loadBytes: limit,
+            spareBytes: 0,
+            exceeded: [],
+          },
   });
   const treeOf = (shares: Allotment[], uses: Record<number, Partial<ShareUse>>) =>
     new ShareTree(shares, (id) => ({ ...noUse, ...uses[id] }));

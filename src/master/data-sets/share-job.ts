@@ -61,6 +61,8 @@ export interface ShareJob {
 
 /** What one task of each worker covers. */
 interface Slice {
+  /** Whether the whole job fits in the free space of its share of the cache (load-budget.ts). */
+  readonly isFree?: boolean;
   readonly range: IndexRange;
   readonly links: LinksToFollow | undefined;
 }
@@ -99,12 +101,13 @@ export async function runShareJob(options: ShareJobOptions, run: ShareJob, signa
   const maxRows = Math.ceil(Math.min(workers * perWorker.rows, bytes / rowBytes));
   const root = pathOf(options.reader, directory) ?? "";
   const links = run.follow && { root, walked: { range, above: run.above }, targets: [] };
+  const isFree = fitsInShare(options, run, range);
   // The first slices are small, so that a short job shows its progress too.
   for (let rows = workers * perWorker.firstRows; ; rows = Math.min(4 * rows, maxRows)) {
     const from = Number(after ?? range.from);
     const to = Math.min(from + Math.min(rows, maxRows), range.to);
-    const slice = { ...range, from: from as InodeId, to: to as InodeId };
-    const done = from < to ? await doSlice(options, run, { range: slice, links }, signal) : nothing;
+    const slice = { range: { ...range, from: from as InodeId, to: to as InodeId }, links, isFree };
+    const done = from < to ? await doSlice(options, run, slice, signal) : nothing;
     if (typeof done === "string") return step({ error: done }, true);
     const files = sumFiles([done.files, (await run.follow?.(done.leaving)) ?? noFiles]);
     await step({ upTo: `${to}`, files: { ...files, rows: to - from } }, to === range.to);
@@ -198,6 +201,19 @@ async function rangeOf(
   }
 }
 
+/** A mounted generation is cached under the ids of its data set, and so in that one's share. */
+function originRootOf(reader: ShareJobOptions["reader"], directory: InodeId, { from }: IndexRange) {
+  const generation = generationWith(reader, from);
+  return generation === undefined ? directory : originOf(reader, generation).mount.root;
+}
+
+function fitsInShare({ reader, shares }: ShareJobOptions, run: ShareJob, range: IndexRange) {
+  const share = shares?.of(originRootOf(reader, run.directory, range));
+  const zones = new Set(workersOf(reader).map(({ cacheZone }) => cacheZone)).size;
+  const bytes = range.bytes * (run.job.replicas ?? 1) * zones;
+  return share !== undefined && bytes <= shares!.freeBytesIn(share);
+}
+
 /** Returns the totals of a slice, or why the workers cannot process it. */
 async function doSlice(
   options: ShareJobOptions,
@@ -220,14 +236,12 @@ async function doSlice(
 async function trySlice(
   { reader, run, roomOn, shares }: ShareJobOptions,
   { id, job, directory, above }: ShareJob,
-  { range, links }: Slice,
+  { range, links, isFree = false }: Slice,
   signal: AbortSignal,
 ): Promise<SliceDone> {
   const live = workersOf(reader).filter(({ state }) => state === "live");
   const cached = new Map(treeOpOf(reader, id)?.cached?.map(({ worker, bytes }) => [worker, bytes]));
-  // A mounted generation is cached under the ids of its data set, and so in that one's share.
-  const generation = generationWith(reader, range.from);
-  const originRoot = generation === undefined ? directory : originOf(reader, generation).mount.root;
+  const originRoot = originRootOf(reader, directory, range);
   const task = {
     kind: "share",
     job: id,
@@ -240,7 +254,7 @@ async function trySlice(
   } as const;
   const results = await Promise.all(
     live.map(async ({ id: worker }) => {
-      const inShare = shares?.loadRoomOn(worker, shares.of(originRoot)) ?? Infinity;
+      const inShare = shares?.loadRoomOn(worker, shares.of(originRoot), { isFree }) ?? Infinity;
       const limitBytes = Math.floor(Math.min(roomOn(worker), inShare));
       const roomBytes = Math.max(0, limitBytes - (cached.get(worker) ?? 0));
       const result = await run({ ...task, roomBytes }, { only: worker, urgent: false }, signal);

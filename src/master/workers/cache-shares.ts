@@ -48,7 +48,7 @@ interface WorkerShares {
   readonly reports: ReadonlyMap<ShareId, ShareReport>;
   readonly allotments: Allotment[];
   /** A load asks for each of its files. */
-  readonly loadRooms: Map<ShareId, number>;
+  readonly loadRooms: Map<`${ShareId} ${boolean}`, number>;
   tree?: ShareTree;
   isSent?: boolean;
 }
@@ -57,6 +57,8 @@ interface Snapshot extends Omit<ShareTable, "allotments"> {
   readonly untilMs: number;
   readonly shares: readonly Share[];
   readonly reserved: ReadonlyMap<ShareId, number>;
+  /** What each share can add below its maximum and those around it. */
+  readonly free: ReadonlyMap<ShareId, number>;
   readonly workers: ReadonlyMap<WorkerId, WorkerShares>;
 }
 
@@ -93,12 +95,18 @@ export class CacheShares {
     return treeOf(own).pinRoomOf(share, this.#options.registry.pinRoomBytes(worker) ?? Infinity);
   }
 
-  /** Returns how much one load can bring into a share on a worker. Infinite without shares. */
-  loadRoomOn(worker: WorkerId, share: ShareId): number {
+  /** See `ShareTree.loadRoomOf`. Infinite without shares. */
+  loadRoomOn(worker: WorkerId, share: ShareId, { isFree = false } = {}): number {
     const own = this.#current().workers.get(worker);
     if (own === undefined || own.allotments.length === 0) return Infinity;
-    const roomOf = () => treeOf(own).loadRoomOf(share, evictionWatermark * own.capacityBytes);
-    return own.loadRooms.getOrInsertComputed(share, roomOf);
+    return own.loadRooms.getOrInsertComputed(`${share} ${isFree}`, () =>
+      treeOf(own).loadRoomOf(share, evictionWatermark * own.capacityBytes, { isFree }),
+    );
+  }
+
+  /** Returns how much a share can add, on any workers, before it must replace its own data. */
+  freeBytesIn(share: ShareId): number {
+    return this.#current().free.get(share) ?? Infinity;
   }
 
   /** Describes the shares, each before those nested in it. */
@@ -145,11 +153,14 @@ export class CacheShares {
       ),
     );
     const totals = all.map(({ reports }) => totalsOf(shares, reports));
+    const free = new Map<ShareId, number>();
     for (const share of shares) {
       const holdings = all.map((each, i) => ({
         fraction: each.capacityBytes / capacityBytes,
         use: totals[i]!.get(share.id) ?? noUse,
       }));
+      const left = holdings.reduce((sum, { use }) => sum - use.bytes, share.maxBytes ?? Infinity);
+      free.set(share.id, Math.max(0, Math.min(left, free.get(share.parent) ?? Infinity)));
       for (const [i, allotment] of allot(share, reserved.get(share.id)!, holdings).entries())
         all[i]!.allotments.push(allotment);
     }
@@ -158,6 +169,7 @@ export class CacheShares {
       untilMs: clock.monotonicMs() + reuseMs,
       shares,
       reserved,
+      free,
       workers: new Map(live.map(({ id }, i) => [id, all[i]!])),
       roots,
       renaming: [...new Set(roots.map(({ mountId }) => mountId))].filter(hasQueuedMoves),

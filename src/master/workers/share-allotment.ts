@@ -95,12 +95,13 @@ function maximumsOf(maxBytes: number, holdings: readonly Holding[]): Allotment["
     }),
   };
   const exceeded = limitedUses.filter((use) => limits[use].isExceeded);
-  return holdings.map(({ fraction }, i) => ({
+  return holdings.map(({ fraction, use }, i) => ({
     bytes: limits.bytes.parts[i]!,
     pinnedBytes: limits.pinnedBytes.parts[i]!,
     copyBytes: limits.copyBytes.parts[i]!,
     exceeded,
     loadBytes: Math.floor(maxBytes * fraction),
+    spareBytes: leftBytes === 0 ? 0 : Math.max(0, use.bytes + leftBytes - limits.bytes.parts[i]!),
   }));
 }
 

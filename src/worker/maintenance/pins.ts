@@ -159,7 +159,8 @@ export class Pins {
   async #unpinAll(signal: AbortSignal): Promise<void> {
     const { index, space } = this.#options.blockStore;
     for (const each of [space.pinned, this.#announced, this.#changed, this.#left]) each.clear();
-    this.#isSweepDue = this.#isPlacingDue = false;
+    // The first shares may be known a moment before the announcement, and loads wait for their sweep.
+    [this.#isSweepDue, this.#isPlacingDue] = [space.shares.isSorting, false];
     if (index.pinnedCount === 0) return;
     for await (const { id } of index.summaries(signal))
       index.setPinned(id, space.pinned.has(id.inode));
@@ -201,9 +202,10 @@ export class Pins {
         await this.#check(page.splice(0), [], false, signal);
         // A sweep can take minutes, and reads cannot displace new files until their share is known.
         if (space.shares.any) await this.#checkChanged(signal);
-        await sleep(pagePauseMs, signal);
+        if (!space.shares.isSortingAwaited) await sleep(pagePauseMs, signal);
       }
       await this.#check(page, [], false, signal);
+      if (isSweep) space.shares.endSorting();
       const known = [...unseen].filter((inode) => space.pinned.has(inode));
       for (const some of batchesOf(known, pageSize)) await this.#check([], some, false, signal);
       this.#isPlacingDue ||= this.#left.size > 0;

@@ -5,6 +5,7 @@
  * Invariants
  * 1. A share never delays or fails a write. Dirty data counts against it, and displaces its clean data.
  * 2. Only dirty data displaces block files of `unknownShare`, so minimums hold from a restart on.
+ *    Loads therefore wait for `sorted` unless there is free space.
  */
 import { addCount } from "../../lib/collections/counts.ts";
 import type { InodeId } from "../../lib/ids.ts";
@@ -36,6 +37,10 @@ export class CacheShares {
   readonly sources = new ShareSources();
   /** Called when shares have appeared, moved or gone. `hadNone` is set for the first ones. */
   onMoved: ((change: { readonly hadNone: boolean }) => void) | undefined;
+  /** Whether a load is waiting for `sorted`. */
+  isSortingAwaited = false;
+  /** Set from the first shares on, until the sweep that they cause has ended. */
+  #sorting: PromiseWithResolvers<undefined> | undefined;
   readonly #options: CacheSharesOptions;
   #allotments: readonly Allotment[] = [];
   #tree = new ShareTree([], () => noUse);
@@ -68,6 +73,23 @@ export class CacheShares {
     });
   }
 
+  /** Whether the shares of the block files that were found at startup are still unknown. */
+  get isSorting(): boolean {
+    return this.#sorting !== undefined && this.#options.index.useOf(unknownShare).bytes > 0;
+  }
+
+  /** Waits until `isSorting` is false. */
+  async sorted(): Promise<void> {
+    this.isSortingAwaited = this.#sorting !== undefined;
+    await this.#sorting?.promise;
+  }
+
+  /** Call when the masters have named the share of every block file. */
+  endSorting(): void {
+    this.#sorting?.resolve(undefined);
+    [this.#sorting, this.isSortingAwaited] = [undefined, false];
+  }
+
   /** Handles the leader's table. */
   take(table: ShareTable): void {
     const hadNone = !this.any;
@@ -76,6 +98,8 @@ export class CacheShares {
     this.#tree = new ShareTree(table.allotments, (id) => this.#ownUse(id));
     for (const id of this.#evictedBytes.keys())
       if (!this.#tree.has(id)) this.#evictedBytes.delete(id);
+    if (hadNone && this.any) this.#sorting ??= Promise.withResolvers();
+    if (!hadNone && !this.any) this.endSorting();
     if (this.sources.take(table) || (hadNone && this.any)) this.onMoved?.({ hadNone });
   }
 
@@ -126,12 +150,13 @@ export class CacheShares {
    * Returns the block files that `bytes` more of a share must replace to stay below every maximum, or
    * undefined if too few can be evicted.
    */
-  replacedBy(claimant: ShareId, bytes: number): BlockFile[] | undefined {
+  replacedBy(claimant: ShareId, bytes: number, { isLoad = false } = {}): BlockFile[] | undefined {
     const victims = new Set<BlockFile>();
     let freedBytes = 0;
     for (const within of this.limitersOf(claimant)) {
+      const roomBytes = this.#roomIn(within, "bytes") + (isLoad ? this.#tree.spareIn(within) : 0);
       // Any excess that was there before is the balancer's business.
-      const neededBytes = Math.min(bytes, bytes - this.#roomIn(within, "bytes")) - freedBytes;
+      const neededBytes = Math.min(bytes, bytes - roomBytes) - freedBytes;
       const others = this.#ordered(this.#options.tiers, { within, claimant }).filter(
         (each) => !victims.has(each),
       );

@@ -114,7 +114,8 @@ export class CacheUses {
     if (isSecondCopy && !shares.hasRoomFor(id.inode, bytes, true)) return false;
     if (isPinned && bytes > shares.pinRoomOf(share, this.pinRoomBytes)) return false;
     // A share at its maximum replaces its own data, however much of the cache is free.
-    const replaced = isSecondCopy ? [] : shares.replacedBy(share, bytes);
+    const isLoad = reason === "load" && !isPinned;
+    const replaced = isSecondCopy ? [] : shares.replacedBy(share, bytes, { isLoad });
     const isOwed = !isSecondCopy && shares.isOwed(share, bytes);
     const hasRoom = replaced?.length === 0 && this.hasRoomFor(bytes);
     const coldest = hasRoom ? undefined : (replaced?.[0] ?? space.coldestFor(bytes));

@@ -19,6 +19,7 @@ import {
   type Sent,
   type UfsSource,
 } from "../../blocks/types.ts";
+import { raced } from "../../lib/abort.ts";
 import { waitAtMost } from "../../lib/clock.ts";
 import { undefinedOn, WeirError } from "../../lib/errors.ts";
 import type { MountId } from "../../lib/ids.ts";
@@ -33,6 +34,7 @@ import { bypass, follow } from "./follow.ts";
 import {
   type Block,
   isForwardable,
+  isUnawaitedLoad,
   lookUp,
   type Miss,
   noSpace,
@@ -191,7 +193,7 @@ export class BlockLoader {
           { source, others, signal },
         ];
         const read = (receiver: Receiver) =>
-          this.#origins.read(request, range, { ...from, ...receiver });
+          this.#fetcher.gate.stream(this.#origins.read(request, range, { ...from, ...receiver }));
         pieces = bypass(read, range.length, signal, options.demand);
       }
       if (cached === undefined) this.#excuse(signal, source);
@@ -223,6 +225,7 @@ export class BlockLoader {
     const counted = { isPreload: reason !== "read", ...source };
     const end = block.offset + block.length;
     const fetches: Fetch[] = [];
+    const isLoad = isUnawaitedLoad(counted, miss);
     this.#excuse(signal, source);
     for (let from = block.offset; from < end;) {
       const to = Math.min(end, from - (from % stripeBytes) + stripeBytes);
@@ -235,6 +238,10 @@ export class BlockLoader {
       const known = blockStore.stripes.find(block, from, from + 1)?.blockFile;
       if (known !== undefined && reason === "load") markSecondCopy(known, false);
       else if (known !== undefined) this.#claim(known, block, from);
+      if (isLoad && this.#awaitsSorting(block, from, to)) {
+        noteRateLimit(signal);
+        await raced(blockStore.space.shares.sorted(), signal);
+      }
       const started = this.#fetcher.start(block, { from, to }, counted, miss);
       if (started === undefined) throw noSpace(block);
       fetches.push(...started);
@@ -291,7 +298,7 @@ export class BlockLoader {
     if (this.#origins.hinted.has(key)) return;
     // A page fault causes several reads. The first sends a split hint, and the second overtakes that and
     // fetches its first pages. The rest is still wanted, but memory would get those pages a second time.
-    const isSplit = range.requestPages !== undefined && cache && blockStore.uses.hasRoomFor(length);
+    const isSplit = range.requestPages !== undefined && this.#hasRoomFor(range, ufs);
     if (!isSplit && this.#fetcher.fetchAt(range, offset) !== undefined) return;
     if (blockStore.stripes.find(range, offset, end)?.end === end) return;
     this.#excuse(signal, ufs);
@@ -302,7 +309,7 @@ export class BlockLoader {
     const parts = partsOf(range);
     const store = () =>
       Promise.all(parts.map((part) => this.cacheRange(part, source, miss))).then(() => true);
-    const hasRoom = cache && blockStore.uses.hasRoomFor(length);
+    const hasRoom = this.#hasRoomFor(range, ufs);
     // If one part is refused, the others go on. Memory would get them a second time.
     if (hasRoom && parts.length > 1) {
       await store();
@@ -319,9 +326,10 @@ export class BlockLoader {
     const others = this.#origins.othersFor(range, ufs, miss);
     const ufsTime = new UfsTime();
     const noteWait = ufsTime.observe(signal);
+    const { gate, queue } = this.#fetcher;
     const isKept = await this.#origins.hinted.add(key, range, {
       ufsTime,
-      enqueue: (work) => this.#fetcher.queue.run(request, ufsTime, work),
+      enqueue: (work) => gate.read(() => queue.run(request, ufsTime, work)),
       fetch: async (isAwaited) => {
         const priority = (): Priority => (isAwaited() ? "demand" : "load");
         const from = {
@@ -350,6 +358,21 @@ export class BlockLoader {
   /** Waits until the fetches in flight have ended and their pages are stored. */
   async settle(): Promise<void> {
     await Promise.all(this.#running);
+  }
+
+  /** Returns whether a hint would be cached without evicting anything, in its share too. */
+  #hasRoomFor({ blockFile: { inode }, length, cache }: BlockRead, ufs: UfsSource): boolean {
+    const { uses, space } = this.#options.blockStore;
+    if (!cache || !uses.hasRoomFor(length)) return false;
+    space.shares.fetching(inode, ufs);
+    return space.shares.hasRoomFor(inode, length);
+  }
+
+  /** After a restart, a load on a full worker could evict nothing but its own first files. */
+  #awaitsSorting(block: Block, from: number, to: number): boolean {
+    const { space, uses, stripes } = this.#options.blockStore;
+    if (!space.shares.isSorting || uses.hasRoomFor(to - from)) return false;
+    return stripes.find(block, from, to)?.end !== to;
   }
 
   /** Keeps a miss from timing out under a rate limit. Another worker would only fetch it again. */

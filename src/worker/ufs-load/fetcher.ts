@@ -20,7 +20,15 @@ import { FetchQueue } from "./fetch-queue.ts";
 import { FetchTable } from "./fetch-table.ts";
 import { LoadGate } from "./load-gate.ts";
 import { readMemory } from "./memory.ts";
-import { type Block, type Miss, noSpace, type Others, type Range, stripeKey } from "./miss.ts";
+import {
+  type Block,
+  isUnawaitedLoad,
+  type Miss,
+  noSpace,
+  type Others,
+  type Range,
+  stripeKey,
+} from "./miss.ts";
 import type { Origins, OriginsOptions } from "./origins.ts";
 import type { Source } from "./ufs-reads.ts";
 
@@ -38,7 +46,7 @@ const stalledAfterMs = 3000;
 export class Fetcher {
   readonly table = new FetchTable();
   readonly queue: FetchQueue;
-  readonly #gate = new LoadGate(readMemory("fetches"), systemClock);
+  readonly gate = new LoadGate(readMemory("fetches"), systemClock);
   readonly #options: FetcherOptions;
   /** Refused misses of short-circuit readers, who then stream them. That is no second use. */
   readonly #refused = lru<string, true>(4096);
@@ -99,12 +107,10 @@ export class Fetcher {
     if (miss.reason === "load") for (const fetch of joined) fetch.reason = "load";
     const isBackground =
       miss.isBackground ?? (miss.reason === "load" && this.#options.isLimited(source.mountId));
-    // A reader may be waiting for a neighbor's offer, and a promotion says that one is.
-    const isLoad =
-      miss.reason === "load" && source.isPreload !== false && miss.isBackground !== false;
+    const isLoad = isUnawaitedLoad(source, miss);
     if (!isBackground && !isLoad) for (const fetch of joined) this.promote(fetch, block, source);
     if (missing.length === 0) return joined;
-    if (!isLoad) this.#gate.noteRead();
+    if (!isLoad) this.gate.noteRead();
     blockStore.space.shares.fetching(block.blockFile.inode, source);
     const isSecondCopy = miss.reason !== "load" && !origins.owns(block, range.from);
     const reason = isSecondCopy ? "secondCopy" : miss.reason;
@@ -128,7 +134,7 @@ export class Fetcher {
   }
 
   promote(fetch: Fetch, { blockFile }: Block, { mountId }: UfsSource): void {
-    this.#gate.release(fetch, mountId);
+    this.gate.release(fetch, mountId);
     if (fetch.isBackground) this.queue.promote(mountId, fetch.isForwarded, blockFile.inode);
     fetch.isBackground = false;
   }
@@ -180,10 +186,10 @@ export class Fetcher {
     const key = stripeKey(this.#options.blockStore, block, fetch.from);
     this.table.add(key, fetch);
     const work = () => this.#runQueued(fetch, block, { key, source, others });
-    if (!isLoad) return this.#gate.read(work);
+    if (!isLoad) return this.gate.read(work);
     // Under a rate limit, loads already get only the tokens that readers leave.
     if (fetch.isBackground) return work();
-    return this.#gate.load(fetch, { mountId: source.mountId, length: fetch.to - fetch.from }, work);
+    return this.gate.load(fetch, { mountId: source.mountId, length: fetch.to - fetch.from }, work);
   }
 
   async #runQueued(

@@ -44,6 +44,24 @@ export class LoadGate {
     }
   }
 
+  /** Passes on a read that bypasses the cache. It does not count while its reader is not taking any. */
+  async *stream<T>(chunks: AsyncIterable<T>): AsyncIterable<T> {
+    this.#reads += 1;
+    try {
+      for await (const chunk of chunks) {
+        this.#reads -= 1;
+        this.noteRead();
+        try {
+          yield chunk;
+        } finally {
+          this.#reads += 1;
+        }
+      }
+    } finally {
+      this.#reads -= 1;
+    }
+  }
+
   /** Call for a miss that may bypass the cache, and so have no fetch. */
   noteRead(): void {
     this.#readMs = this.#clock.monotonicMs();

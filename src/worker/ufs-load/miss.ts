@@ -5,6 +5,7 @@ import { uidOfOwner } from "../../security/block-tokens.ts";
 import type { ChunkMemory } from "../../ufs/types.ts";
 import type { MissReason } from "../storage/cache-uses.ts";
 import type { BlockStore } from "../storage/block-store.ts";
+import type { Source } from "./ufs-reads.ts";
 import type { UfsTime } from "./ufs-time.ts";
 
 export type Range = Pick<BlockRead, "offset" | "length">;
@@ -37,6 +38,11 @@ export interface Miss extends Pick<BlockRead, "holders" | "isRedirected"> {
 
 export function isForwardable({ mayForward, isRedirected }: Miss): boolean {
   return mayForward === true || isRedirected === true;
+}
+
+/** A reader may be waiting for a neighbor's offer, and a promotion says that one is. */
+export function isUnawaitedLoad({ isPreload }: Source, { reason, isBackground }: Miss): boolean {
+  return reason === "load" && isPreload !== false && isBackground !== false;
 }
 
 /** Returns the user who has caused a miss, if the request tells. Only a worker may name another. */

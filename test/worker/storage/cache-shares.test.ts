@@ -34,10 +34,10 @@ describe("shares in a block store of 100 small files", () => {
   });
 
   /** Share N has the objects below "N/". Its limits are numbers of files. */
-  function allot(...limits: { min?: number; max?: number }[]): void {
-    const allotments = limits.map(({ min = 0, max }, i): Allotment => {
-      const bytes = (max ?? 0) * fileBytes;
-      const all = { bytes, pinnedBytes: bytes, copyBytes: 0, loadBytes: bytes };
+  function allot(...limits: { min?: number; max?: number; spare?: number }[]): void {
+    const allotments = limits.map(({ min = 0, max, spare = 0 }, i): Allotment => {
+      const [bytes, spareBytes] = [(max ?? 0) * fileBytes, spare * fileBytes];
+      const all = { bytes, pinnedBytes: bytes, copyBytes: 0, loadBytes: bytes, spareBytes };
       const limit = max === undefined ? undefined : { ...all, exceeded: ["bytes" as const] };
       return { id: i + 1, parent: 0, minBytes: min * fileBytes, max: limit };
     });
@@ -86,6 +86,13 @@ describe("shares in a block store of 100 small files", () => {
     await balance();
     assert.equal(filesIn(1), 3);
     assert.equal(blockStore.space.shares.reports[1]!.evictedBytes, 27 * fileBytes);
+  });
+
+  it("let a load have the free space of a share that reads leave to other workers", async () => {
+    allot({ max: 1, spare: 2 }, { max: 1, spare: 2 });
+    await fetch(1, 3, "read");
+    await fetch(2, 3);
+    assert.deepEqual([filesIn(1), filesIn(2)], [1, 3]);
   });
 
   it("never refuse a write, even in a cache that minimums fill", async () => {

@@ -73,6 +73,8 @@ const allotment = struct({
       exceeded: list(word(...limitedUses)),
       /** What one load may bring. Unlike `bytes`, this never adds up to more than the maximum. */
       loadBytes: unsigned(),
+      /** What loads may add to `bytes`: the rest of the share's free space, which the leader counts out. */
+      spareBytes: unsigned(),
     }),
   ),
 });

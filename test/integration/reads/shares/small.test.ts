@@ -4,6 +4,7 @@ import { silentLogger as logger } from "../../../../src/lib/logger.ts";
 import { eventually } from "../../../support/eventually.ts";
 import { callsBetween, scrape } from "../../../support/rpc-counts.ts";
 import { configOfUser } from "../../../support/users.ts";
+import { weir } from "../../support/weir-command.ts";
 import { itKeepsAMinimum, Teams } from "./teams.ts";
 
 const MiB = 1024 ** 2;
@@ -44,6 +45,34 @@ describe("shares of a cache of 64 MiB", function () {
     assert.equal(team.bucket.counts.get, done);
     await uses("/loaded", done / 4);
     assert.match(failures[0]!.detail, /shares of the cache/);
+  });
+
+  it("let a load use their free space, however unevenly its files divide between the workers", async () => {
+    const trees = [
+      { path: "/uneven", files: 5, fileBytes: 1.5 * MiB, fitting: 3 },
+      { path: "/uneven-set", files: 1, fileBytes: 4 * MiB, fitting: 1, isDataSet: true },
+    ];
+    for (const { path, files, fileBytes, fitting, isDataSet } of trees) {
+      const team = await teams.add(path, files, fileBytes, isDataSet);
+      await teams.share(path, { minBytes: 5 * MiB, maxBytes: 5 * MiB });
+      await eventually("the index", () => teams.admin.stat(team.files[0]!).then(() => true));
+      const { done, failed } = await teams.load(path);
+      assert.deepEqual([done, failed], [fitting, files - fitting]);
+      await uses(path, (fitting * fileBytes) / MiB);
+      await teams.admin.policies.clear(path);
+    }
+  });
+
+  it("need a unit, and warn only of the minimums that a setting concerns", async () => {
+    const set = async (path: string, ...flags: string[]) =>
+      (await weir(teams.cluster.configPath, "policy", "set", path, ...flags)).stderr;
+    for (const path of ["/greedy", "/greedy/inner", "/modest"]) await teams.admin.mkdir(path);
+    assert.match(await set("/modest", "--cache-max", "100"), /expected a unit, such as 100GiB/);
+    assert.match(await set("/greedy/inner", "--cache-min", "10Gi"), /do not fit/);
+    assert.equal(await set("/modest", "--cache-max", "10Gi"), "");
+    assert.match(await set("/greedy", "--cache-max", "1Mi"), /do not fit/);
+    for (const path of ["/greedy/inner", "/greedy", "/modest"])
+      await teams.admin.policies.clear(path);
   });
 
   it("apply to a data set that is already cached", async () => {
@@ -99,6 +128,8 @@ describe("shares of a cache of 64 MiB", function () {
         const tiers = (await admin.replicas.workers()).flatMap((worker) => worker.tiers);
         return tiers.every(({ pinnedBytes }) => pinnedBytes === 0);
       });
+      const { stdout } = await weir(cluster.configPath, "policy", "get", "/ann/0");
+      assert.match(stdout, /^pin.* no effect outside a share .* \(from \/ann\)\n/);
       await ann.policies.clear("/ann", ["pin"]);
     } finally {
       await ann.close();

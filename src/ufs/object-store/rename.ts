@@ -288,7 +288,7 @@ class DirectoryRename {
         else if (end !== "gone") markers.set(key, end.fingerprint);
       };
       for (const batch of batchesOf(others, objectsPerCheckpoint)) {
-        await pMap(batch, move, requestConcurrency);
+        await finishEach(batch, move);
         movedCount += batch.length;
         const last = batch.at(-1)!.key;
         const isProgress =
@@ -323,8 +323,7 @@ class DirectoryRename {
         else await copy().catch((thrown: unknown) => this.#leave(key, thrown, []));
       }
     };
-    for (const level of deepestFirst(commits.keys()))
-      await pMap(level, copyAll, requestConcurrency);
+    for (const level of deepestFirst(commits.keys())) await finishEach(level, copyAll);
   }
 
   /** Deletes the markers of emptied directories, deepest first, and clears the map. */
@@ -466,6 +465,21 @@ class DirectoryRename {
   #targetOf(key: string): string {
     return this.#renameKeys.target + key.slice(this.#renameKeys.source.length);
   }
+}
+
+/**
+ * Runs moves concurrently. After a failure it starts no more, but throws only when the others have ended.
+ *
+ * The end of an attempt cancels its requests. A copy that was in flight would then get no note, and if its
+ * metadata has no mtime, the retry and later deletes would take it for another program's object.
+ */
+async function finishEach<T>(items: readonly T[], move: (item: T) => Promise<unknown>) {
+  const failures: unknown[] = [];
+  const run = async (item: T) => {
+    if (failures.length === 0) await move(item).catch((thrown: unknown) => failures.push(thrown));
+  };
+  await pMap(items, run, requestConcurrency);
+  if (failures.length > 0) throw failures[0];
 }
 
 function isMarker({ key }: ListedObject): boolean {

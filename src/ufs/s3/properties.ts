@@ -216,7 +216,8 @@ export class BucketProperties {
           if (isDenial(thrown) && isNamed) this.#denials.noteDenied(writing(what, input), key);
           return response;
         } catch (again) {
-          if (!isRejection(again)) throw again;
+          // The size was not the final obstacle, and callers treat a denial differently.
+          if (!isRejection(again) || name === "MetadataTooLarge") throw again;
         }
       }
       throw thrown;

@@ -715,6 +715,45 @@ describe("S3 API: a bucket that has other writers [needs: s3]", function () {
       });
     }
 
+    for (const [status, code] of [
+      [400, "InvalidRequest"],
+      [403, "AccessDenied"],
+    ] as const) {
+      it(`knows a copy without an mtime that was in flight when another got ${code}`, async () => {
+        const name = `sibling-${status}`;
+        const finalKeys = await mountNew(name, ["d/a", "d/b"]);
+        const { beforeCall, afterCall } = tap;
+        const step = () => Promise.withResolvers<undefined>();
+        const [removed, copied, failed] = [step(), step(), step()];
+        let hasFailed = false;
+        tap.beforeCall = async ({ method, path, headers }) => {
+          if (method !== "PUT") return true;
+          if (headers["x-amz-meta-weir-mtime"]) return { status: 400, code: "MetadataTooLarge" };
+          await removed.promise;
+          if (hasFailed || path !== `/${finalKeys.bucket}/e/b`) return true;
+          hasFailed = true;
+          await copied.promise;
+          failed.resolve(undefined);
+          return { status, code };
+        };
+        tap.afterCall = async ({ method, path }) => {
+          if (method !== "PUT" || path !== `/${finalKeys.bucket}/e/a`) return;
+          copied.resolve(undefined);
+          // Nothing shows when the worker has seen the failure.
+          await failed.promise.then(() => sleep(500));
+        };
+        try {
+          await newSecond();
+          await parts.admin.rename(`/${name}/d`, `/${name}/e`);
+          await parts.admin.remove(`/${name}/e/a`);
+          removed.resolve(undefined);
+          assert.deepEqual(await finalKeys(), ["e/b"]);
+        } finally {
+          Object.assign(tap, { beforeCall, afterCall });
+        }
+      });
+    }
+
     it("spares the same bytes that are written in the second of an mtime that Weir has set", async () => {
       const finalKeys = await mountNew("given", ["a"]);
       const object = { Bucket: finalKeys.bucket, Key: "a" };

@@ -38,7 +38,11 @@ import { selectedObjects, type Selection } from "./selected.ts";
 import { maxBulkFileBytes, maxPassthroughBytes } from "../../rpc/protocol/bulk-reads.ts";
 
 type ShareTask = Extract<Task, { kind: "share" }>;
-type Work = Omit<ShareTask, "kind" | "taskId"> & Selection;
+type Work = Omit<ShareTask, "kind" | "taskId"> &
+  Selection & {
+    /** Until then, a stripe that an absent neighbor may have is left for a retry. */
+    readonly waitUntilMs?: number;
+  };
 type Stripe = ReturnType<typeof stripesOf> extends Generator<infer Each> ? Each : never;
 
 /** Enough requests to hide a bucket's latency. The loader limits their memory. */
@@ -51,6 +55,12 @@ const listEveryMs = 5000;
 /** The leader's list may be older than a new data set's first read, so one list is not enough to drop it. */
 const unknownForMs = 5000;
 const listDeadlineMs = 10_000;
+/**
+ * How long a pin waits for another worker of its host, which may have its overflow. Loading that here would
+ * download it again at each restart. A neighbor that stays live but unreachable must not hold the pin forever.
+ */
+const neighborWaitMs = 120_000;
+const absentNeighbor = "another worker of its host does not answer";
 
 export interface SharesOptions {
   readonly blockStore: BlockStore;
@@ -71,6 +81,8 @@ interface Pinned {
 }
 
 export class Shares {
+  /** Whether the pins of data sets have been applied since the start. */
+  arePinsKnown = false;
   readonly #options: SharesOptions;
   #dataSets: readonly CachedDataSet[] | undefined;
   readonly #pinned = new Map<MountId, Pinned>();
@@ -160,6 +172,7 @@ export class Shares {
       blockStore.space.pinned.byTag.set(tagOfDataSet(id), pins[0]!.medium);
       void this.#keep(dataSet, pinned);
     }
+    this.arePinsKnown = true;
     const tags = new Set(all.map(({ id }) => tagOfDataSet(id)));
     const unknown = [...blockStore.index.bytesByTag.keys()].filter((tag) => !tags.has(tag));
     this.#unknownSinceMs = new Map(
@@ -182,6 +195,7 @@ export class Shares {
   async #keep({ id, pins, hasPublicCopies }: CachedDataSet, pinned: Pinned): Promise<void> {
     const { generations, blockStore, loader, onPinned } = this.#options;
     const { signal } = pinned.ending;
+    const waitUntilMs = performance.now() + neighborWaitMs;
     const eachPin = async <T>(use: (open: OpenGeneration, work: Work) => Promise<T>) => {
       const results: T[] = [];
       for (const { first, replicas } of pins) {
@@ -194,22 +208,25 @@ export class Shares {
             bytesPerSecond: undefined,
             roomBytes: Infinity,
           };
-          return use(open, { range, replicas, ...all });
+          return use(open, { range, replicas, waitUntilMs, ...all });
         });
         results.push(result);
       }
       return results;
     };
+    /** Returns false if some objects stay because their owner could not be asked. */
     const dropOthers = async () => {
       const needed = new IdSet();
+      let hasAskedAll = true;
       await eachPin(async (open, work) => {
         const owns = this.#ownership(work);
         const note = async (object: StoredObject) => {
           const cached = [object, object.plain].find((each) => each && isCached(blockStore, each));
           if (cached === undefined) return;
           const stripes = [...stripesOf(cached, blockStore.blockSizeBytes)];
-          const isNeeded = stripes.some(owns) || !(await loader.overflow.giveBack(stripes, signal));
-          if (isNeeded) needed.add(cached.blockFile.writeId);
+          const end = stripes.some(owns) ? "own" : await loader.overflow.giveBack(stripes, signal);
+          if (end !== "done") needed.add(cached.blockFile.writeId);
+          hasAskedAll &&= end !== "absent";
         };
         for await (const objects of this.#selected(open, work, { matched: 0, matchedBytes: 0 }))
           await pMap(objects, note, { concurrency: loadsAtOnce });
@@ -219,15 +236,17 @@ export class Shares {
         (each) =>
           !signal.aborted && tagOfBlockFile(each.id.inode) === tag && !needed.has(each.id.writeId),
       );
+      return hasAskedAll;
     };
     for (const retry = new Retry(policies.background, { signal }); !signal.aborted;) {
       try {
         await this.#markPinned(id);
         // Replaced objects go first, or they would take the space of their successors.
-        await dropOthers();
+        const hasAskedAll = await dropOthers();
         const failures = (await eachPin((open, work) => this.#process(open, work, signal))).flatMap(
           (each) => each.failures,
         );
+        if (!hasAskedAll) failures.push({ code: "Unavailable", detail: absentNeighbor });
         // A whole file outlives the public copies that were made of it.
         if (hasPublicCopies === true) await dropOthers();
         onPinned();
@@ -336,6 +355,10 @@ export class Shares {
           );
         }
         if (!isThere && (await overflows(stripe))) return;
+        const mayWait =
+          !isThere && work.replicas === 1 && performance.now() < (work.waitUntilMs ?? 0);
+        if (mayWait && overflow.mayBeAtAbsentNeighbor(stripe))
+          throw new WeirError("Unavailable", absentNeighbor);
         // A load that exceeds the cache would evict its own first files, and report success.
         const takesRoom = !blockStore.space.pinned.has(stripe.blockFile.inode);
         const roomBytes = takesRoom ? overflow.loads.roomFor(loadId) : Infinity;

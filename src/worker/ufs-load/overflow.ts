@@ -16,7 +16,7 @@ const littleShare = 1 / 4;
 /** Caches that are too small for their readers refuse every offer, so these get only a sample. */
 const sampled = { afterRefusals: 1024, oneIn: 32 };
 
-type Neighbors = Pick<Peers, "ownerOf" | "owns" | "neighbors" | "offer">;
+type Neighbors = Pick<Peers, "ownerOf" | "owns" | "neighbors" | "absentNeighbors" | "offer">;
 
 export class Overflow {
   readonly loads: LoadCounts;
@@ -64,19 +64,37 @@ export class Overflow {
 
   /** Decides on an offer. */
   accepts(range: BlockRange): boolean {
-    return this.#has(range) || this.#spareFor(range) - range.length >= range.offeredRoomBytes!;
+    if (this.#has(range)) return true;
+    // Until the startup scan ends, a full cache looks empty.
+    const spareBytes = this.#blockStore.isScanned ? this.#spareFor(range) : 0;
+    return spareBytes - range.length >= range.offeredRoomBytes!;
   }
 
-  /** Offers cached stripes back to the neighbor that owns them. Returns false if it refuses one. */
-  async giveBack(stripes: readonly BlockRange[], signal: AbortSignal): Promise<boolean> {
-    const neighbors = this.#peers?.neighbors() ?? [];
-    for (const stripe of stripes.filter((each) => neighbors.length > 0 && this.#has(each))) {
+  /** Returns whether a missing range that no neighbor has taken may be on one that does not answer. */
+  mayBeAtAbsentNeighbor(range: BlockRange): boolean {
+    if (range.ufs?.wholeBytes === undefined) return false;
+    return this.#roomFor(range) < this.#littleBytes && this.#absent().length > 0;
+  }
+
+  /** Offers cached stripes back to the neighbor that owns them. They are still needed here unless "done". */
+  async giveBack(
+    stripes: readonly BlockRange[],
+    signal: AbortSignal,
+  ): Promise<"done" | "refused" | "absent"> {
+    const near = [...(this.#peers?.neighbors() ?? []), ...this.#absent()];
+    for (const stripe of stripes.filter((each) => near.length > 0 && this.#has(each))) {
       const owner = this.#peers!.ownerOf(stripe)!;
+      if (!near.includes(owner)) continue;
+      const isAbsent = () => this.#absent().includes(owner);
       const offer = { ...stripe, offeredRoomBytes: this.#littleBytes };
-      if (neighbors.includes(owner) && !(await this.#peers!.offer(owner, offer, signal)))
-        return false;
+      if (isAbsent() || !(await this.#peers!.offer(owner, offer, signal)))
+        return isAbsent() ? "absent" : "refused";
     }
-    return true;
+    return "done";
+  }
+
+  #absent(): WorkerId[] {
+    return this.#peers?.absentNeighbors() ?? [];
   }
 
   get #littleBytes(): number {

@@ -100,11 +100,21 @@ export class Peers {
 
   /** Returns the other workers of this host that can take its overflow (overflow.ts). */
   neighbors(): WorkerId[] {
+    return this.#usable(this.#near());
+  }
+
+  /** Returns the neighbors that do not answer now, but still own their stripes, as during a restart. */
+  absentNeighbors(): WorkerId[] {
+    return this.#near().filter((id) => this.#usable([id]).length === 0);
+  }
+
+  #near(): WorkerId[] {
     const own = this.#own;
     const near = [...this.#options.list.known.values()].filter(
-      (each) => each.host === own?.host && each.cacheZone === own.cacheZone && !each.draining,
+      (each) => each.host === own?.host && each.cacheZone === own.cacheZone && each !== own,
     );
-    return this.#usable(near.map(({ id }) => id).sort((a, b) => a - b));
+    const members = near.filter(({ state, draining }) => state === "live" && !draining);
+    return members.map(({ id }) => id).sort((a, b) => a - b);
   }
 
   /** Returns whether a neighbor has accepted and cached a range. */

@@ -18,7 +18,7 @@ const set = { files: 7, perDirectory: 100, fileBytes: 12 * MiB };
 const setBytes = set.files * set.fileBytes;
 
 describe("Read-only files that nearly fill the workers of one host", function () {
-  this.timeout(120_000);
+  this.timeout(180_000);
   const cleanup = new AsyncDisposableStack();
   let [cluster, bucket, local, remote] = [] as unknown as [
     LocalCluster,
@@ -31,7 +31,8 @@ describe("Read-only files that nearly fill the workers of one host", function ()
     const directory = await mkdtemp(join(tmpdir(), "weir-one-host-"));
     cleanup.defer(() => rm(directory, { recursive: true, force: true }));
     bucket = cleanup.adopt(await SyntheticBucket.start(), (each) => each.close());
-    const overrides = { worker: { blockSizeBytes: MiB } };
+    // Others take over the pins of a suspect worker, however slowly this machine restarts it.
+    const overrides = { worker: { blockSizeBytes: MiB }, master: { workerSuspectMs: 120_000 } };
     cluster = await LocalCluster.start({
       directory,
       masters: 1,
@@ -102,7 +103,7 @@ describe("Read-only files that nearly fill the workers of one host", function ()
     await command("fs", "free", root);
   });
 
-  it("stay pinned, also through the restart of a worker", async () => {
+  it("stay pinned, also while one of them restarts later than the other", async () => {
     const { root, paths } = await attach("immutable");
     bucket.takeCounts();
     await command("policy", "set", root, "--pin");
@@ -112,12 +113,18 @@ describe("Read-only files that nearly fill the workers of one host", function ()
     };
     await eventually("the pin", isPinned, 30_000);
     await assertCached(paths);
-    for (const worker of cluster.workers) {
-      await worker.end();
-      worker.start();
-      await worker.ready();
-    }
-    await eventually("the pin", isPinned, 30_000);
+    const failures = async () =>
+      (await local.problems()).filter(({ kind }) => kind === "failingDataSet");
+    for (const worker of cluster.workers) await worker.end();
+    // The first has the overflow of the second, or the other way round.
+    cluster.workers[0]!.start();
+    const waiting = await eventually("its pin to wait", async () => (await failures())[0], 30_000);
+    assert.equal(bucket.counts.bytes, 0);
+    assert.match(waiting.examples[0]!.detail, /another worker of its host does not answer/);
+    cluster.workers[1]!.start();
+    const isSettled = async () => (await failures()).length === 0 && (await isPinned());
+    await eventually("the pin", isSettled, 60_000);
+    assert.equal(bucket.counts.bytes, 0);
     await assertCached(paths);
   });
 });

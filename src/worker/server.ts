@@ -506,7 +506,8 @@ export async function startWorker(
     const disks = { blockStore, clock: systemClock, logger };
     void emptyFailingDisks(disks, stopping.signal);
     void watchFreeSpace({ tiers, clock: systemClock }, stopping.signal);
-    void new Balancer(disks).run(stopping.signal);
+    const knowsPins = () => pins.areKnown && shares.arePinsKnown;
+    void new Balancer({ ...disks, knowsPins }).run(stopping.signal);
     void watchPacks(disks, stopping.signal);
     void scrub({ ...disks, bytesPerSecond: own.scrubBytesPerSecond }, stopping.signal);
     // Wait briefly for the NATS subscriptions. Continue on timeout: local I/O needs no NATS.

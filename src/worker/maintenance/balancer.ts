@@ -29,6 +29,8 @@ export interface BalancerOptions {
   readonly blockStore: BlockStore;
   readonly clock: Clock;
   readonly logger: Logger;
+  /** False after a start, while pinned replicas still look like the oldest of the cache. */
+  readonly knowsPins?: () => boolean;
 }
 
 export class Balancer {
@@ -58,7 +60,8 @@ export class Balancer {
 
   /** Runs one round of demotions, followed by promotions. */
   async round(signal: AbortSignal): Promise<void> {
-    const { blockStore, clock } = this.#options;
+    const { blockStore, clock, knowsPins } = this.#options;
+    if (knowsPins?.() === false) return;
     await this.#trimShares(signal);
     for (const tier of blockStore.tiers) {
       for (const directory of tier.directories) await this.#freeInodes(tier, directory, signal);
@@ -111,7 +114,9 @@ export class Balancer {
       const leavers = this.#leaversOf(tier, { highBytes: startBytes, lowBytes }, goalBytes);
       if (leavers.length === 0 && pinnedBytes > lowBytes)
         this.#resting.set(tier, { usage, untilMs: beganMs + retryMs });
-      isMore = (await this.#shed(leavers, beganMs, signal)) && leavers.length === batchSize;
+      // An allocation may evict a large file while the batch waits, or a promotion may take a leaver.
+      const isDue = (each: BlockFile) => each.tier === tier && tier.usedBytes > goalBytes;
+      isMore = (await this.#shed(leavers, beganMs, signal, isDue)) && leavers.length === batchSize;
     }
   }
 
@@ -133,8 +138,13 @@ export class Balancer {
     await this.#shed(leavers, beganMs, signal);
   }
 
-  /** Demotes or evicts the result of a search that began at `beganMs`. Returns whether all left. */
-  async #shed(leavers: readonly BlockFile[], beganMs: number, signal: AbortSignal) {
+  /** Demotes or evicts the result of a search that began at `beganMs`. Returns false if one cannot leave. */
+  async #shed(
+    leavers: readonly BlockFile[],
+    beganMs: number,
+    signal: AbortSignal,
+    isDue: (blockFile: BlockFile) => boolean = () => true,
+  ) {
     const { blockStore, clock } = this.#options;
     // Sleep ten times as long as the search took, to limit its CPU use. The search is slow in a
     // tier with many block files that cannot be moved.
@@ -142,6 +152,7 @@ export class Balancer {
     let haveAllLeft = true;
     for (const blockFile of leavers) {
       if (signal.aborted) return false;
+      if (!isDue(blockFile)) continue;
       if (!(await this.#awaitMove(blockFile, blockStore.placement.leave(blockFile)))) {
         this.#retryLater(blockFile);
         haveAllLeft = false;

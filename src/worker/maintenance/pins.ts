@@ -54,6 +54,8 @@ export interface PinsOptions {
 export class Pins {
   /** The position up to which announcements were received, or are covered by a sweep. */
   after: PinChangeList["upTo"] | undefined;
+  /** Whether the masters have answered for all files that the worker had at its start. */
+  areKnown = false;
   readonly #options: PinsOptions;
   readonly #moveFailures: FailureLog;
   /** Whether the cluster has any pin, replication policy or share. */
@@ -134,6 +136,7 @@ export class Pins {
   /** Handles the changes since the last round. @throws WeirError if the masters do not answer */
   async round(signal: AbortSignal): Promise<void> {
     if (!this.#any) {
+      this.areKnown ||= this.after !== undefined;
       await this.#unpinAll(signal);
       return;
     }
@@ -142,6 +145,7 @@ export class Pins {
     if (beganMs < this.#scanAtMs) return;
     if (this.#isSweepDue || this.#haveSharesMoved || this.#announced.size > 0)
       await this.#checkAnnounced(signal);
+    this.areKnown = true;
     if (this.#isPlacingDue || this.#hasRoomForLeft()) await this.#place(signal);
     const nowMs = performance.now();
     this.#scanAtMs = nowMs + Math.min(maxScanPauseMs, pausePerScanMs * (nowMs - beganMs));

@@ -265,6 +265,8 @@ export class BlockLoader {
     const find = () => stripes.find(range, offset, offset + length);
     const isOffer = range.offeredRoomBytes !== undefined;
     if (isOffer) {
+      if (!this.#options.blockStore.isScanned)
+        await lookUp(this.#options.blockStore, range, offset);
       // A fetch that was forwarded to the owner waits for the answer to this offer.
       // Any other has accepted the range already, and has taken the room for it.
       const fetch = this.#fetcher.fetchAt(range, offset);

@@ -47,6 +47,13 @@ describe("the tier balancer", () => {
       if (!dirty) await blockStore.release(blockFileOf(inode));
     }
   };
+  /** Adds a clean block file to the last tier. */
+  const cache = async (inode: number, bytes: number) => {
+    nowMs += 60_000;
+    await write(writers, blockFileOf(inode), Buffer.alloc(bytes));
+    await blockStore.release(blockFileOf(inode));
+    assert.ok(await blockStore.placement.place(blockStore.peek(blockFileOf(inode))!, "HDD"));
+  };
   const use = (inode: number, times: number) => {
     for (let i = 0; i < times; i++) {
       nowMs += 60_000;
@@ -82,6 +89,64 @@ describe("the tier balancer", () => {
     blockStore.space.pinned.set(blockFileOf(2).inode, "SSD");
     await round();
     assert.deepEqual(placesOf([2, 3, 4]), [0, 1, 0]);
+  });
+
+  it("leaves the rest of a batch once its tier has room for another reason", async () => {
+    const small = Array.from({ length: 40 }, (_, i) => i + 1);
+    for (const inode of small) await cache(inode, MiB / 4);
+    const { placement } = blockStore;
+    const leave = placement.leave.bind(placement);
+    placement.leave = (blockFile) => {
+      for (const inode of small.splice(20)) blockStore.drop(blockStore.peek(blockFileOf(inode))!);
+      return leave(blockFile);
+    };
+    await round();
+    assert.equal(blockStore.space.evictions, 1);
+  });
+
+  it("evicts nothing until a restarted worker knows its pins", async () => {
+    const inodes = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10];
+    for (const inode of inodes) await cache(inode, MiB);
+    let isKnown = false;
+    balancer = new Balancer({ blockStore, clock, logger: silentLogger, knowsPins: () => isKnown });
+    await round();
+    blockStore.space.pinned.set(blockFileOf(1).inode, undefined);
+    isKnown = true;
+    await round();
+    assert.deepEqual(placesOf([1, 2, 3]), [1, undefined, 1]);
+  });
+
+  describe("with a large cold file in a last tier above its high watermark", () => {
+    beforeEach(async () => {
+      await cache(1, 4 * MiB);
+      for (let inode = 2; inode <= 25; inode++) await cache(inode, MiB / 4);
+      await round();
+    });
+
+    it("evicts no hotter file in its place, and looks no further in later rounds", async () => {
+      const { space } = blockStore;
+      const evictable = space.evictable.bind(space);
+      let examined = 0;
+      space.evictable = (tier) => Iterator.from(evictable(tier)).filter(() => ++examined > 0);
+      await round();
+      assert.deepEqual([space.evictions, examined], [0, 1]);
+    });
+
+    for (const reason of ["read", "prefetch", "load"] as const) {
+      it(`gives its space to a ${reason}`, async () => {
+        await fill([31, 32, 33, 34, 35, 36, 37, 38, 39, 40], { dirty: true });
+        nowMs += 24 * 3600_000;
+        assert.ok(blockStore.uses.admits(blockFileOf(50), MiB, reason, 0));
+        await blockStore.put(blockFileOf(50), Buffer.alloc(MiB), { loaded: true });
+        assert.deepEqual(placesOf([1, 2, 50]), [undefined, 1, 1]);
+      });
+    }
+
+    it("gives its space to a demoted file", async () => {
+      await fill([31, 32, 33, 34, 35, 36, 37, 38, 39, 40], { dirty: false });
+      await round();
+      assert.deepEqual(placesOf([1, 2, 31]), [undefined, 1, 1]);
+    });
   });
 
   it("swaps reread data in a slower tier with colder data, without disturbing readers", async () => {

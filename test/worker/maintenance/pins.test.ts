@@ -61,6 +61,21 @@ describe("pins", () => {
     assert.equal(pinnedBytes(), 0);
   });
 
+  it("are known only after the first sweep, or an announcement that there are none", async () => {
+    await pins.round(signal);
+    announce([], { hasGap: true });
+    isDown = true;
+    await assert.rejects(pins.round(signal));
+    assert.equal(pins.areKnown, false);
+    isDown = false;
+    await roundsUntil(() => pins.areKnown);
+    assert.deepEqual(asked, ["1,2,3"]);
+    pins.areKnown = false;
+    announce([], { any: false });
+    await pins.round(signal);
+    assert.equal(pins.areKnown, true);
+  });
+
   it("are asked for all files once after a gap, even if the masters fail at first", async () => {
     truth.set(1, undefined);
     announce([], { hasGap: true });

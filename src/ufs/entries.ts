@@ -38,6 +38,8 @@ export interface UfsStat extends Rights {
   readonly holes?: number | undefined;
   /** The storage class of an object, unless it is the standard one. */
   readonly storageClass?: string | undefined;
+  /** From `stat` of a local file: the number of its device on this machine. */
+  readonly device?: number | undefined;
   /** The device and inode number of a local file that has other hard links. */
   readonly hostFile?: string | undefined;
   /** The number of hard links of `hostFile`. */

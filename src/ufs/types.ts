@@ -123,10 +123,7 @@ export type TimeTest = (object: ObjectTimes) => boolean;
 
 /** Protects a local file that was rewritten with its old size and mtime. */
 export interface CtimeCondition {
-  /**
-   * The file must also have the expected fingerprint's ctime, or one that Weir has caused since, unless
-   * another hard link keeps its bytes. A write in place makes no such exceptions.
-   */
+  /** The file must also have the expected fingerprint's ctime, or one that Weir has caused since. */
   readonly isExact?: boolean | undefined;
 }
 

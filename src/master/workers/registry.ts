@@ -277,6 +277,13 @@ export class WorkerRegistry {
     return [...(state.latest.ending ?? []), ...state.stillRunning.keys()];
   }
 
+  /** Returns the worker that reports having run one of these operations for an earlier leader. */
+  formerWorkerOf(ops: readonly number[]): WorkerId | undefined {
+    for (const [worker, { latest }] of this.#reports)
+      if (latest.formerOps?.some((op) => ops.includes(op)) === true) return worker;
+    return undefined;
+  }
+
   /**
    * Records that a failed write-back operation is still running on the worker. The record outlasts
    * the next heartbeat, which may have been sent too early to mention the operation.

@@ -183,6 +183,11 @@ export class TaskDispatcher {
     return this.#isUp(worker) && this.#takesTasks(worker) && this.#registry.reaches(worker, mount);
   }
 
+  /** See `WorkerRegistry.formerWorkerOf`. */
+  formerWorkerOf(ops: readonly number[]): WorkerId | undefined {
+    return this.#registry.formerWorkerOf(ops);
+  }
+
   /** Returns whether a write-back operation was sent to a worker that is down, or finds none. */
   lacksWorker(op: WritebackOpId): boolean {
     const isOfOp = ({ task }: Queued) => task.kind === "writebackOp" && opsOf(task).includes(op);

@@ -12,7 +12,6 @@ import type { Inode, Link } from "../state/core/model.ts";
 import { clusterOf, inodeOf } from "../state/core/queries.ts";
 import {
   hasLaterCtime,
-  hasUnknownCtime,
   isLocalFingerprint,
   mayBeSameObject,
 } from "../state/mounts/fingerprints.ts";
@@ -28,10 +27,7 @@ export function baseForTask(reader: PointReader, link: Link): BaseVersion {
   if (!isLocalFingerprint(object.fingerprint) || clusterOf(reader)!.version < 18) return base;
   const file = inodeOf(reader, inode);
   const own = file && objectFingerprintOf(file);
-  const isNewer =
-    !hasUnknownCtime(object.fingerprint) &&
-    own !== undefined &&
-    (hasUnknownCtime(own) || hasLaterCtime(own, object.fingerprint));
+  const isNewer = own !== undefined && hasLaterCtime(own, object.fingerprint);
   return { ...(isNewer ? withCtimeOf(own, base) : base), hasLatestCtime: true };
 }
 

@@ -9,7 +9,7 @@ import { xattrNames } from "../reads/listings.ts";
 import { sourceOf } from "../state/core/file-states.ts";
 import type { Inode } from "../state/core/model.ts";
 import type { WritebackOp } from "../state/core/records/writeback.ts";
-import { inodeOf, xattrOf } from "../state/core/queries.ts";
+import { inodeOf, primaryLinkOf, xattrOf } from "../state/core/queries.ts";
 import { baseOf, sourceNameOf } from "../state/writeback/base-versions.ts";
 import {
   aliasedFileOf,
@@ -53,13 +53,21 @@ function primaryObjectOf(reader: PointReader, op: WritebackOp): BaseVersion["lin
   const { action, formerPaths: [path] = [] } = op;
   if (action.kind === "delete" && path !== undefined) {
     const file = aliasedFileOf(reader, op);
-    return file && { path, fingerprint: objectFingerprintOf(file)! };
+    return file && { path, ...versionOf(reader, file, objectFingerprintOf(file)!) };
   }
   if (action.kind !== "persist" || action.reads === undefined) return undefined;
   const file = inodeOf(reader, action.inode);
   const fingerprint = sourceOf(file)?.fingerprint;
   if (fingerprint === undefined || file!.persistedVersion < action.version) return undefined;
-  return { path: action.reads, fingerprint };
+  return { path: action.reads, ...versionOf(reader, file!, fingerprint) };
+}
+
+/** Adds the checksum that the base version of the file's primary link has for this fingerprint. */
+function versionOf(reader: PointReader, file: Inode, fingerprint: string) {
+  const link = primaryLinkOf(reader, file.id);
+  const object = link && baseOf(reader, link).object;
+  const isSame = object?.fingerprint === fingerprint && object.checksum !== undefined;
+  return { fingerprint, ...(isSame && { checksum: object.checksum }) };
 }
 
 function withXattrs(

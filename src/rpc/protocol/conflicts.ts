@@ -23,6 +23,8 @@ export const objectVersion = struct({
   mtime: timestamp,
   /** An object store's own time for it: from a listing, a HEAD request or the `Date` of a write. */
   writtenSec: appended(unsigned()),
+  /** The CRC-32 of a local file that Weir has written. It tells a rewrite from another change of the ctime. */
+  checksum: fieldSince(18, unsigned()),
 });
 export type ObjectVersion = Infer<typeof objectVersion>;
 
@@ -74,7 +76,7 @@ export const baseVersion = struct({
   /** The fingerprint of a local file to which an unconfirmed attempt may have linked this name. */
   linked: fieldSince(18, text),
   /** Only in a task for a further hard link in a local UFS: the object of the primary link. */
-  linkTo: fieldSince(18, struct({ path: name, fingerprint: text })),
+  linkTo: fieldSince(18, struct({ path: name, fingerprint: text, checksum: appended(unsigned()) })),
   /**
    * This local file had hard links that Weir has not loaded as the same inode. Changes through those alter
    * its ctime, and only the file's record tells of them (lib/own-ctimes.ts).

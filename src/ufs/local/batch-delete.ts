@@ -73,7 +73,7 @@ async function removeAll(
         group.length < minFilesPerStep ? [] : await changes.threads.run("areAbsent", previous);
       for (const [i, file] of group.entries()) {
         const context = { validate, unlinkedDir, control, isDirect: absent[i] === true };
-        const error = await removeOne(changes, anchor, file, context, moved);
+        const error = await removeOne(anchor, file, context, moved);
         if (error !== undefined) errors.set(file, error);
       }
       if (unlinkedDir !== undefined) await syncPath(unlinkedDir.self);
@@ -106,7 +106,6 @@ async function removeAll(
  * it moves to the hidden directory is added to `moved`.
  */
 async function removeOne(
-  changes: LocalChanges,
   anchor: Anchor,
   removal: FileToRemove,
   { validate, unlinkedDir, control, isDirect }: RemovalContext,
@@ -123,7 +122,7 @@ async function removeOne(
   try {
     operation = validate(path);
     const file = { ...removal, anchor, keep, isDirect };
-    const isRemoved = await unlinkOrRetain(changes, file, control, operation);
+    const isRemoved = await unlinkOrRetain(file, control, operation);
     if (isRemoved && isKept) moved.add(path);
     return isRemoved || fingerprint === undefined ? undefined : "changed";
   } catch (thrown) {

@@ -14,7 +14,7 @@ import { type Anchor, temporaryName } from "./anchor.ts";
 import { conflictError, requireExpected } from "../conditions.ts";
 import { requirePermit, refuseIfAborted } from "../errors.ts";
 import { applyToHandle } from "./attributes.ts";
-import { ownChanges, presentOf } from "./own-changes.ts";
+import { ownChanges } from "./own-changes.ts";
 import { keepReplaced } from "./replaced.ts";
 import {
   areOfOneFile,
@@ -96,8 +96,8 @@ export async function* readOpened(
 interface ReplaceOptions extends WriteOptions {
   readonly inPlace?: boolean;
   readonly hiddenKey: HiddenKey | undefined;
-  /** The URI of the UFS. */
-  readonly uri: string;
+  /** Gives the replaced file a hidden name. */
+  readonly retain: (() => Promise<void>) | undefined;
 }
 
 /** Writes and syncs a temporary file, then renames it into place. Returns its fingerprint. */
@@ -109,7 +109,7 @@ export async function replaceFile(
 ): Promise<string> {
   const { anchor } = place;
   const { name } = splitPath(place.path);
-  const { expected, uri } = options;
+  const { expected, retain } = options;
   // With `inPlace`, write directly under the final name. This is used for hidden files that hold
   // data spilled from a full cache, so that cleanup after a crash can find them by name.
   const hidden = anchor.child(options.inPlace === true ? name : temporaryName());
@@ -125,13 +125,15 @@ export async function replaceFile(
     await handle.sync();
     const written = await handle.stat({ bigint: true });
     requirePermit(options, operation);
-    const found = expected ? await findEntry(place) : undefined;
-    // If the only other link is the one that this write has retained, that has changed the ctime.
-    const old = options.retainAt !== undefined && found?.stat.nlink === 2n ? undefined : found;
+    const old = expected || retain ? await findEntry(place) : undefined;
     // The check in `publish` cannot do this, because keeping the file changes its ctime.
-    if (old && (await ownChanges.mayLoseRewrite(presentOf(uri, old), expected!, options)))
+    if (old && !(await ownChanges.meets(options, expected ?? "", old.stat)))
       throw conflictError(operation);
     await ownChanges.changing([old], async () => {
+      if (retain !== undefined) {
+        requireExpected(expected, old && fingerprintOf(old.stat), operation);
+        await retain();
+      }
       await keepReplaced(anchor, name, options.keeps);
       await publish(hidden, { anchor, name }, options, operation);
     });

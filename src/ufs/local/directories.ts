@@ -163,7 +163,6 @@ export class LocalDirectories {
       changing: (path, use) => this.changing(path, operation, use),
       operation,
       threads: this.#threads,
-      uri: this.disks.uri,
     };
   }
 }

@@ -1,13 +1,13 @@
 /** Gives a local file a further name. */
 import { link, lstat, unlink } from "node:fs/promises";
-import { ignoring, syncPath } from "../../lib/os/file-io.ts";
+import { ignoring } from "../../lib/os/file-io.ts";
 import type { Conditional } from "../types.ts";
 import { type Anchor, temporaryName } from "./anchor.ts";
 import { publish } from "./content.ts";
 import { noLinkCodes } from "./replaced.ts";
 import { fingerprintOf, statMatchesFingerprint } from "./stat.ts";
 
-/** See `UnderFileSystem.link`. `from` is a host path. */
+/** See `UnderFileSystem.link`. `from` is a host path. The caller syncs the directory. */
 export async function linkFile(
   from: Buffer,
   to: { readonly anchor: Anchor; readonly name: string },
@@ -22,7 +22,6 @@ export async function linkFile(
     if (linked === undefined || !statMatchesFingerprint(options.source, linked)) return undefined;
     await publish(hidden, to, options, operation);
     const now = await lstat(to.anchor.child(to.name), { bigint: true });
-    await syncPath(to.anchor.self);
     return fingerprintOf(statMatchesFingerprint(options.source, now) ? now : linked);
   } finally {
     await ignoring(unlink(hidden), "ENOENT");

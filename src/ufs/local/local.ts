@@ -206,7 +206,7 @@ export class LocalFileSystem implements UnderFileSystem {
     const operation = cannot(this, "stat", path);
     if (this.#directories.isHidden(path)) return undefined;
     return this.#directories
-      .at(path, operation, (_, anchor, name) => entryOf(anchor, name || "."))
+      .at(path, operation, (_, anchor, name) => entryOf(anchor, name || ".", { withDevice: true }))
       .catch(undefinedOn("NotFound", "NotDirectory"));
   }
 
@@ -275,23 +275,19 @@ export class LocalFileSystem implements UnderFileSystem {
     const { parent, name } = this.#target(path, operation);
     await this.#directories.makeParents(parent, operation, options);
     return this.#directories.changing(parent, operation, async (anchor) => {
-      if (options.retainAt !== undefined) {
-        const old = await findEntry({ anchor, path });
-        requireExpected(options.expected, old && fingerprintOf(old.stat), operation);
-        const unlinked = { path: options.retainAt, must: true };
-        await ownChanges.changing([old], () =>
-          retainRenameTarget(this.#directories.changes(operation), anchor.child(name), unlinked),
-        );
-      }
+      const { isEdit = false, expected, retainAt, keeps: fingerprint = "", signal } = options;
+      const changes = this.#directories.changes(operation);
       const placing = {
         ...options,
-        uri: this.uri,
+        retain:
+          retainAt === undefined
+            ? undefined
+            : () => retainRenameTarget(changes, anchor.child(name), { path: retainAt, must: true }),
         hiddenKey: this.#hiddenKey,
         inPlace: isStagingPath(path),
       };
       const replace = (bytes: AsyncIterable<Uint8Array>) =>
         replaceFile({ anchor, path }, bytes, placing, operation);
-      const { isEdit = false, expected, retainAt, keeps: fingerprint = "", signal } = options;
       // A retained file is a hard link, which must keep the old bytes.
       if (!isEdit || !expected || retainAt !== undefined || !hasDescriptorPaths)
         return replace(source);
@@ -386,13 +382,13 @@ export class LocalFileSystem implements UnderFileSystem {
           };
           const [old, next] = [sourceAnchor.child(source.name), targetAnchor.child(target.name)];
           const place = { anchor: sourceAnchor, path: from };
-          const [linked, previous, replaced] = await Promise.all([
-            present.hostFile === undefined ? undefined : findEntry(place),
+          const [moved, previous, replaced] = await Promise.all([
+            present.kind === "file" ? findEntry(place) : undefined,
             findEntry(replacedPlace(place)),
             options.expected ? findEntry({ anchor: targetAnchor, path: to }) : undefined,
           ]);
           await ownChanges.changing(
-            [linked && { ...linked, movedTo: next }, previous, replaced],
+            [moved && { ...moved, movedTo: next, isKept: true }, previous, replaced],
             async () => {
               requirePermit(options, operation);
               if (unlinked !== undefined) {
@@ -406,7 +402,7 @@ export class LocalFileSystem implements UnderFileSystem {
               await check();
               requirePermit(options, operation);
               // On a file system that ignores case, two spellings of one name would pass for two links.
-              const mayBeLinked = linked !== undefined && !isSameSpelling(from, to);
+              const mayBeLinked = present.hostFile !== undefined && !isSameSpelling(from, to);
               await (mayBeLinked && (await areLinked(old, next)) ? unlink(old) : rename(old, next));
             },
           );
@@ -483,9 +479,12 @@ export class LocalFileSystem implements UnderFileSystem {
           findEntry({ anchor: sourceAnchor, path: from }),
           options.expected ? findEntry({ anchor, path }) : undefined,
         ]);
-        return ownChanges.changing([source && { ...source, getsLink: true }, replaced], () =>
+        const changed = [source && { ...source, getsLink: true }, replaced];
+        const fingerprint = await ownChanges.changing(changed, () =>
           linkFile(host, { anchor, name }, options, operation),
         );
+        if (fingerprint !== undefined) await syncPath(anchor.self);
+        return fingerprint;
       }),
     );
   }
@@ -509,6 +508,7 @@ export class LocalFileSystem implements UnderFileSystem {
         const changed = await ownChanges.changing([{ anchor, path, stat }], () =>
           applyToOpenEntry(entry, attributes, check, stat),
         );
+        await ownChanges.changed(stat, changed);
         return fingerprintOf(changed);
       }),
     );

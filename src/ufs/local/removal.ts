@@ -14,7 +14,7 @@ import { type Anchor, namesIn } from "./anchor.ts";
 import type { BatchThreads } from "./batch-threads.ts";
 import { requirePermit } from "../errors.ts";
 import { tryIfPermitted } from "./hidden-writes.ts";
-import { ownChanges, presentOf } from "./own-changes.ts";
+import { ownChanges } from "./own-changes.ts";
 import { dropReplaced, replacedPlace } from "./replaced.ts";
 import { findEntry, type Place, statMatchesFingerprint } from "./stat.ts";
 import { joinPath, splitPath } from "../paths.ts";
@@ -27,8 +27,6 @@ export interface LocalChanges {
   changing<T>(path: string, use: (anchor: Anchor) => Promise<T>): Promise<T>;
   readonly operation: string;
   readonly threads: BatchThreads;
-  /** The URI of the UFS. */
-  readonly uri: string;
 }
 
 type Unlinked = NonNullable<FileRemoval["unlinked"]>;
@@ -47,8 +45,7 @@ export async function removeFile(
   await ignoreMissingPath(async () => {
     await changes.changing(parent, async (anchor) => {
       const file = { ...options, anchor, path, keep };
-      if (await unlinkOrRetain(changes, file, options, changes.operation))
-        await syncPath(anchor.self);
+      if (await unlinkOrRetain(file, options, changes.operation)) await syncPath(anchor.self);
       else if (fingerprint !== undefined) changed = { isChanged: true };
     });
   });
@@ -77,7 +74,6 @@ interface Named extends Place, CtimeCondition {
  * Returns false without deleting it if it is a directory or has an unexpected fingerprint.
  */
 export async function unlinkOrRetain(
-  { uri }: LocalChanges,
   file: Named,
   control: OperationControl,
   operation: string,
@@ -99,7 +95,7 @@ export async function unlinkOrRetain(
     const now = { anchor, path, stat: isKnown ? stat : await lstat(host, { bigint: true }) };
     [isStatFresh, isRemoved] = [false, false];
     if (!isExpected(now.stat)) return;
-    if (await ownChanges.mayLoseRewrite(presentOf(uri, now), fingerprint ?? "", file)) return;
+    if (!(await ownChanges.meets(file, fingerprint ?? "", now.stat))) return;
     await ownChanges.changing([{ ...now, movedTo }, previous], async () => {
       requirePermit(control, operation);
       if (previous !== undefined) await dropReplaced(anchor, name, undefined);

@@ -33,12 +33,19 @@ export function hasLinks(stat: BigIntStats): boolean {
 }
 
 /** Identifies a file on this machine. */
-export function hostFileOf(stat: BigIntStats): string {
+function hostFileOf(stat: BigIntStats): string {
   return `${stat.dev}-${stat.ino}`;
 }
 
-/** Returns the status of an entry in an open directory, or undefined if it is missing. */
-export async function entryOf(anchor: Anchor, name: string): Promise<UfsStat | undefined> {
+/**
+ * Returns the status of an entry in an open directory, or undefined if it is missing. Listings go without
+ * the device, so that their digest is the same on every machine.
+ */
+export async function entryOf(
+  anchor: Anchor,
+  name: string,
+  { withDevice = false } = {},
+): Promise<UfsStat | undefined> {
   const host = anchor.child(name);
   try {
     // Hold the file open, or a rename could pair its status with another file's ACL.
@@ -51,7 +58,8 @@ export async function entryOf(anchor: Anchor, name: string): Promise<UfsStat | u
         readPermissions(file, status.mode),
         readUserXattrs(entry.path).catch(() => undefined),
       ]);
-      return { ...status, ...permissions, ...(xattrs && { xattrs }) };
+      const device = withDevice && stat.isFile() && { device: Number(stat.dev) };
+      return { ...status, ...permissions, ...device, ...(xattrs && { xattrs }) };
     });
   } catch (thrown) {
     // The entry was deleted or replaced after the directory was read.
@@ -135,9 +143,7 @@ export function areOfOneFile(known: string, now: string): boolean {
 
 /** Returns whether two fingerprints differ in their ctime alone, so that the bytes may differ or not. */
 export function differInChangeTime(known: string, now: string): boolean {
-  // Masters use the ctime 0 for an unknown one (master/state/writeback/host-links.ts).
-  const isKnown = (changeSecondsOf(known) ?? 0) !== 0;
-  return known !== now && isKnown && contentPart(known) === contentPart(now);
+  return known !== now && contentPart(known) === contentPart(now);
 }
 
 /**

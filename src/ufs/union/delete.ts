@@ -35,7 +35,7 @@ export class UnionDeletes {
     if (fingerprint !== undefined) {
       await layers.repairProvenance(path, found.layer, found.stat, control);
       const isKnown = await layers.isKnownAs(path, fingerprint, found.layer, found.stat);
-      const isTouched = await mayHideRewrite(found, path, options);
+      const isTouched = await mayHideRewrite(found, options);
       if (!isKnown || isTouched || (await isRewritten(found, path, options.isExpectedTime)))
         return { movedToUnlinkedPath: false, isChanged: true };
     }
@@ -121,11 +121,7 @@ export class UnionDeletes {
 }
 
 /** Returns whether a file in a local layer fails the removal's `CtimeCondition`. */
-function mayHideRewrite({ layer, stat }: VisibleEntry, path: string, removal: FileRemoval) {
-  const present = {
-    name: `${layer.ufs.uri}/${path}`,
-    fingerprint: unionFingerprint(layer, stat.fingerprint),
-    hostFile: stat.hostFile,
-  };
-  return ownChanges.mayLoseRewrite(present, removal.fingerprint ?? "", removal);
+async function mayHideRewrite({ layer, stat }: VisibleEntry, removal: FileRemoval) {
+  const now = { ...stat, fingerprint: unionFingerprint(layer, stat.fingerprint) };
+  return removal.isExact === true && !(await ownChanges.explains(removal.fingerprint!, now));
 }

@@ -1,7 +1,7 @@
 /** Moves and copies files between the layers of a union, on behalf of migration policies. */
 import { WeirError } from "../../lib/errors.ts";
 import { prefixesOf, quoteUfsPath, splitPath } from "../paths.ts";
-import type { OperationControl, TimeTest } from "../types.ts";
+import type { CtimeCondition, OperationControl, TimeTest } from "../types.ts";
 import type { UfsStat } from "../entries.ts";
 import { parseUnionFingerprint, unionFingerprint, type UnionLayer } from "./fingerprints.ts";
 import { isRewritten, type UnionLayers } from "./layers.ts";
@@ -82,8 +82,8 @@ export async function relocate(
   }
   if (isOther || isLater === true) throw replaced();
   const removeSource = async ({ fingerprint: own }: UfsStat, copy: string | undefined) => {
-    if (keep || (await remove(source, path, own, { ...control, isExpectedTime: isSourceTime })))
-      return;
+    const conditions = { isExpectedTime: isSourceTime, isExact: true };
+    if (keep || (await remove(source, path, own, { ...control, ...conditions }))) return;
     if (copy === undefined || (await layers.statIn(source, path))?.kind !== "file") return;
     // The copy is of an outdated version, and could hide the new one.
     await remove(target, path, copy, control);
@@ -141,9 +141,13 @@ async function remove(
   layer: UnionLayer,
   path: string,
   fingerprint: string,
-  { isExpectedTime, ...control }: OperationControl & { isExpectedTime?: TimeTest | undefined },
+  {
+    isExpectedTime,
+    isExact,
+    ...control
+  }: OperationControl & CtimeCondition & { isExpectedTime?: TimeTest | undefined },
 ): Promise<boolean> {
-  const options = { of: "file", fingerprint, isExpectedTime, ...control } as const;
+  const options = { of: "file", fingerprint, isExpectedTime, isExact, ...control } as const;
   const { isChanged } = await layer.ufs.delete(path, options);
   await dropProvenance(layer.ufs, path, control);
   return isChanged !== true;

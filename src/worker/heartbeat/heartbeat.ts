@@ -327,6 +327,7 @@ export class WorkerHeartbeat {
             disks: blockStore.diskTrouble,
             term: this.#tasks.term,
             ending: this.#tasks.ending,
+            formerOps: this.#tasks.formerOps,
             taskIds: this.#tasks.ids,
             retried: this.#tasks.retries.report(),
             dataSetShares: this.#options.shares?.reports,

@@ -8,6 +8,6 @@ export interface Attempt {
   readonly permit: () => void;
   readonly onStillRunning: (ended: Promise<unknown>) => void;
   readonly onProgress?: ((position?: number) => void) | undefined;
-  /** The result carries the records of local files' ctimes to the masters. */
-  readonly reportsCtimes?: boolean | undefined;
+  /** The masters store the checksum of an upload to a local UFS. */
+  readonly reportsChecksums?: boolean | undefined;
 }

@@ -86,9 +86,10 @@ export class TaskExecutor {
     if (task.kind !== "writebackOp" || task.ctimes === undefined)
       return this.#resultOf(task, attempt);
     ownChanges.adopt(task.ctimes);
-    const result = await this.#resultOf(task, { ...attempt, reportsCtimes: true });
+    const result = await this.#resultOf(task, { ...attempt, reportsChecksums: true });
     if (result.kind !== "ufsDone" && result.kind !== "failed") return result;
-    const ctimes = ownChanges.report(localFilesOf(task), task.ctimes);
+    const hasFailed = result.kind === "failed";
+    const ctimes = ownChanges.report(localFilesOf(task), task.ctimes, { hasFailed });
     return ctimes.length === 0 ? result : { ...result, ctimes };
   }
 

@@ -17,6 +17,7 @@ import type { MountId, WritebackOpId } from "../../lib/ids.ts";
 import { mountUsedBy, opsOf, type RunJobTask, type Task } from "../../rpc/protocol/tasks.ts";
 import type { TaskResult } from "../../rpc/protocol/worker/task-results.ts";
 import type { HeartbeatReply } from "../../rpc/protocol/worker/heartbeats.ts";
+import { keepingOpsOf } from "../../rpc/protocol/worker/local-files.ts";
 import { obsolete } from "../../ufs/errors.ts";
 import { RetryHistory } from "./retry-history.ts";
 import { WritebackLease } from "../writeback/lease.ts";
@@ -34,6 +35,9 @@ interface Running {
 
 /** Number of results cached for redelivered tasks. */
 const maxCachedResults = 1000;
+/** The limits of a heartbeat's `formerOps`. A new leader starts with the operations that were running. */
+const maxFormerOps = 1000;
+const formerOpsMs = 30_000;
 
 /** The latest unfinished attempt of a write-back operation. */
 interface WritebackEntry {
@@ -58,6 +62,10 @@ export class WorkerTasks {
    * Write-back results already delivered to the current leader, kept in case it resends the task.
    */
   readonly #answered = lru<number, TaskResult>(maxCachedResults);
+  /** The latest operations on existing local files. */
+  readonly #localOps = lru<WritebackOpId, true>(maxFormerOps);
+  #former: { readonly ops: WritebackOpId[]; readonly untilMs: number } | undefined;
+  readonly #clock: Clock;
   readonly #lease: WritebackLease;
   readonly #isLimited: ((mount: MountId) => boolean) | undefined;
   #term = 0;
@@ -70,6 +78,7 @@ export class WorkerTasks {
     /** Returns whether a mount has rate limits. Its tasks then take no slots. */
     isLimited?: ((mount: MountId) => boolean) | undefined;
   }) {
+    this.#clock = options.clock;
     this.#isLimited = options.isLimited;
     this.#execute = options.execute;
     this.#onResult = options.onResult;
@@ -105,6 +114,11 @@ export class WorkerTasks {
     return [...this.#writeback]
       .filter(([, { running, hangs }]) => hangs || running.term < this.#term)
       .map(([op]) => op);
+  }
+
+  get formerOps(): WritebackOpId[] | undefined {
+    const { ops = [], untilMs = 0 } = this.#former ?? {};
+    return ops.length > 0 && this.#clock.monotonicMs() < untilMs ? ops : undefined;
   }
 
   /** Advances to `term` if it is newer. Tasks from earlier leaders are rejected from then on. */
@@ -174,6 +188,8 @@ export class WorkerTasks {
     this.#term = term;
     this.#lease.restart();
     this.#answered.clear();
+    const untilMs = this.#clock.monotonicMs() + formerOpsMs;
+    this.#former = { ops: [...this.#localOps.keys()], untilMs };
     for (const [taskId, running] of this.#running) {
       if (isJob(running)) this.#jobs.leave(running);
       else running.abort.abort(superseded(running));
@@ -238,6 +254,8 @@ export class WorkerTasks {
     running: Running,
   ): Promise<TaskResult> {
     const ops = opsOf(task);
+    if (task.ctimes !== undefined)
+      for (const op of keepingOpsOf(task)) this.#localOps.set(op, true);
     const before = Promise.all(ops.map(async (op) => this.#writeback.get(op)?.ended));
     const hanging: Promise<unknown>[] = [];
     const result = before.then(() =>

@@ -16,8 +16,8 @@ export type Outcome = Partial<
 >;
 export interface Attempt extends OperationControl {
   readonly signal: AbortSignal;
-  /** The task's result carries the records of local files' ctimes to the masters. */
-  readonly reportsCtimes?: boolean | undefined;
+  /** The masters store the checksum of an upload to a local UFS. */
+  readonly reportsChecksums?: boolean | undefined;
 }
 
 export interface FileSources {

@@ -1,14 +1,7 @@
 /** Changes the rights, times, properties and markers of UFS entries. */
 import { hasGivenTime } from "../../rpc/inode-rules/object-versions.ts";
-import { lru } from "../../lib/collections/lru.ts";
-import { appliedChanges } from "../../lib/mirrored-xattrs.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
-import {
-  areOfOneFile,
-  changeSecondsOf,
-  contentPart,
-  withChangeTimeOf,
-} from "../../ufs/local/stat.ts";
+import { areOfOneFile, contentPart } from "../../ufs/local/stat.ts";
 import { defaultDirectory } from "../../ufs/entries.ts";
 import { layeringOf } from "../../ufs/layering.ts";
 import type { Seen } from "./base-checks.ts";
@@ -25,11 +18,8 @@ import {
   storeTime,
   versionOf,
 } from "./actions.ts";
-import { keepingTouch, withOwnChanges } from "./change-times.ts";
+import { checksumField, keepingDoubt, knownOf } from "./change-times.ts";
 import { isRewritten, withExpectedTimes } from "./found-versions.ts";
-
-/** The fingerprints that this process's updates have left. A task may run twice, and must know its own. */
-const ownResults = lru<string, boolean>(10_000);
 
 /** Changes the properties of an object or marker, unless another program has replaced it. */
 export async function setProperties(
@@ -113,18 +103,17 @@ export async function setAttributes(
     onWritten,
   };
   const hasMarker = (!capabilitiesOf(ufs).hasDirectories && seen.hasMarker) || undefined;
-  const { known, isVoid } = await ctimeBefore(context, action, seen, isRetried);
-  const changedTo = isVoid
-    ? seen.fingerprint
-    : await ufs.setAttributes(path, { ...patch, mtime, hasMarker }, options);
-  if (!isVoid && changedTo !== undefined) ownResults.set(changedTo, true);
-  const fingerprint = keepingTouch({ known, seen }, changedTo);
+  const known = knownOf(base, seen, { isRetimed: isRetried });
+  const toReport = await keepingDoubt(context, known, seen);
+  const changedTo = await ufs.setAttributes(path, { ...patch, mtime, hasMarker }, options);
+  const fingerprint = changedTo && toReport(changedTo);
   // A mount without attributes changes nothing, and returns no fingerprint.
   const isIgnored = changedTo === undefined && layeringOf(ufs).mayIgnoreAttributes;
   const now = isLater
     ? withExpectedTimes(seen, base)
     : { ...seen, ...written, ...(mtime && !isIgnored && { mtime }) };
-  const stored = versionOf({ ...now, fingerprint: fingerprint ?? seen.fingerprint });
+  const version = versionOf({ ...now, fingerprint: fingerprint ?? toReport(seen.fingerprint) });
+  const stored = version && { ...version, ...checksumField(known) };
   const marker = hasMarker && markerTime(written);
   if (!changesRights(patch) && patch.xattrs === undefined) {
     const { baseRights: rights } = action;
@@ -137,36 +126,6 @@ export async function setAttributes(
     stored && changedTo,
   );
   return { fingerprint, stored, rights, ...marker };
-}
-
-/**
- * Returns the `known` of `keepingTouch` for an update of a local file. One that `isVoid` repeats the base
- * version's attributes. It must not run, because nothing would tell its ctime from an outside writer's.
- */
-async function ctimeBefore(
-  { attempt }: ActionContext,
-  { base, baseRights, rights: patch, mtime }: ActionOf<"setAttributes">,
-  seen: Seen,
-  hasMtime: boolean,
-): Promise<{ readonly known?: string | undefined; readonly isVoid?: boolean }> {
-  const known = base?.object?.fingerprint;
-  if (known === undefined || changeSecondsOf(known) === undefined) return {};
-  const isDone =
-    (hasMtime || mtime === undefined) &&
-    areSameRights(seen, afterChange(seen, patch)) &&
-    appliedChanges(patch.xattrs, seen.xattrs).length === (patch.xattrs?.length ?? 0);
-  if (!isDone) return { known: await withOwnChanges(attempt, { known, seen }) };
-  const isBase = contentPart(known) === contentPart(seen.fingerprint);
-  if (isBase && patch.xattrs === undefined && baseRights && areSameRights(baseRights, seen))
-    return { known, isVoid: true };
-  if (!isBase && !(hasMtime && areOfOneFile(known, seen.fingerprint))) return {};
-  // An earlier attempt may have changed the ctime, and perhaps the mtime. But `cp -p` may have set the same
-  // attributes, or rewritten the file since, and only the process that made the attempt can tell. Any other
-  // takes the ctime for an outside change, if the masters keep records: that risks a conflict, and no data.
-  const isRetry =
-    ownResults.has(seen.fingerprint) || base!.uploads.length > 0 || !attempt.reportsCtimes;
-  const retimed = withChangeTimeOf(known, seen.fingerprint);
-  return { known: await withOwnChanges(attempt, { known: retimed, seen }, { isDone: isRetry }) };
 }
 
 /**

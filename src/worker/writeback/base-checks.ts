@@ -38,7 +38,7 @@ import { appliedChanges } from "../../lib/mirrored-xattrs.ts";
 import { ignoreRefusal } from "../../lib/ufs-failures.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { isSameFile } from "../../ufs/file-ids.ts";
-import { changeSecondsOf, differInChangeTime } from "../../ufs/local/stat.ts";
+import { changeSecondsOf, contentPart, differInChangeTime } from "../../ufs/local/stat.ts";
 import { isAliasOf, mayHideRewrite } from "./change-times.ts";
 import type { ReadObject } from "../read/layout-source.ts";
 import { entryPages } from "../../ufs/entry-pages.ts";
@@ -291,7 +291,7 @@ export class BaseChecks {
 
   /**
    * Returns the precondition for writing `path`, or false if another program's file is there. An upload
-   * passes its `size`, and calls `mayHideRewrite` itself.
+   * passes its `size`, and itself calls `mayHideRewrite` for the base version, to which it may append.
    */
   async conditionToReplace(
     path: string,
@@ -302,7 +302,9 @@ export class BaseChecks {
     if (base === undefined) return undefined;
     const seen = await this.statTargetWithMetadata(path, base, size);
     if (seen === undefined) return null;
-    const isTouched = size === undefined && (await mayHideRewrite(this.#ufs, seen, base));
+    const isBase = contentPart(seen.fingerprint) === contentPart(base.object?.fingerprint ?? "");
+    const reader = { ufs: this.#ufs, attempt: this.#attempt };
+    const isTouched = !(isBase && size !== undefined) && (await mayHideRewrite(reader, seen, base));
     const isOurs = !isTouched && (await this.isOurs(seen, base));
     return (isOurs || (await isIdentical(seen))) && seen.fingerprint;
   }

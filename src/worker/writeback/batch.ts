@@ -7,6 +7,7 @@
  * running, the whole task fails, so that the leader waits for that call before any retry.
  */
 import pMap from "p-map";
+import { bufferChecksumOf } from "../../lib/codec/chunk-checksums.ts";
 import { hasCode, toWeirError, WeirError } from "../../lib/errors.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import {
@@ -117,7 +118,8 @@ async function createNewFiles(
       rights = await checks.storedRights({ path, kind: "file" }, attributes, fingerprint);
       if (areSameRights(rights, attributes)) storable.push(rights);
     }
-    const stored = { fingerprint, size: bytes.length, mtime: attributes.mtime };
+    const checksum = attempt.reportsChecksums === true && { checksum: bufferChecksumOf(bytes) };
+    const stored = { fingerprint, size: bytes.length, mtime: attributes.mtime, ...checksum };
     created.set(action, { fingerprint, stored, rights });
   }
   return created;

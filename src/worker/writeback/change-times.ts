@@ -1,8 +1,18 @@
-/** Tells an outside rewrite of a local file, which only its ctime shows, from Weir's own changes. */
-import { WeirError } from "../../lib/errors.ts";
-import type { BaseVersion } from "../../rpc/protocol/conflicts.ts";
+/**
+ * Tells an outside rewrite of a local file, which only its ctime shows, from Weir's own changes.
+ *
+ * The rule: a later ctime that Weir cannot prove harmless stands for another version. There are two proofs.
+ * - A worker has recorded that its own calls led to this ctime (lib/own-ctimes.ts).
+ * - The file still has the checksum of Weir's upload. This one outlives a crash, and reads the whole file.
+ *
+ * Without a proof, nothing deletes or replaces the file. A change that destroys no bytes goes ahead, and
+ * reports the old ctime. No file has that fingerprint, so the doubt lasts until a sync loads a new version.
+ */
+import { bufferChecksumOf, combineChecksums } from "../../lib/codec/chunk-checksums.ts";
+import { hasCode } from "../../lib/errors.ts";
+import { hasGivenTime } from "../../rpc/inode-rules/object-versions.ts";
+import type { BaseVersion, ObjectVersion } from "../../rpc/protocol/conflicts.ts";
 import { haveSameInode } from "../../ufs/file-ids.ts";
-import { layeringOf } from "../../ufs/layering.ts";
 import { ownChanges } from "../../ufs/local/own-changes.ts";
 import {
   changeSecondsOf,
@@ -10,16 +20,67 @@ import {
   isTouchedSince,
   withChangeTimeOf,
 } from "../../ufs/local/stat.ts";
-import { splitPath } from "../../ufs/paths.ts";
-import type { CtimeCondition, UnderFileSystem } from "../../ufs/types.ts";
+import type { CtimeCondition, OperationControl, UnderFileSystem } from "../../ufs/types.ts";
 import type { UfsStat } from "../../ufs/entries.ts";
 
 type Seen = UfsStat & { readonly path: string };
+export type Known = Pick<ObjectVersion, "fingerprint" | "checksum">;
 
-/** A file's fingerprint as the masters know it, and the file as it is before a change. */
-interface Before {
-  readonly known: string | undefined;
-  readonly seen: Seen;
+interface Reader {
+  readonly ufs: UnderFileSystem;
+  readonly attempt: OperationControl;
+}
+
+/** Returns whether nothing suggests that another program has written to `seen` since it was `known`. */
+async function isUnwritten({ ufs, attempt }: Reader, known: Known, seen: Seen): Promise<boolean> {
+  if (await ownChanges.explains(known.fingerprint, seen)) return true;
+  if (known.checksum === undefined) return false;
+  const { path, size: length, fingerprint } = seen;
+  const whole = { offset: 0, length, fingerprint, isExact: true, signal: attempt.signal };
+  let checksum = 0;
+  try {
+    for await (const chunk of ufs.read(path, whole)) checksum = extendChecksum(checksum, chunk);
+  } catch (thrown) {
+    if (hasCode(thrown, "Stale", "NotFound", "PermissionDenied")) return false;
+    throw thrown;
+  }
+  return checksum === known.checksum;
+}
+
+export function extendChecksum(checksum: number, chunk: Uint8Array): number {
+  return combineChecksums(checksum, bufferChecksumOf(chunk), chunk.length);
+}
+
+/** Returns the fingerprint of `seen`, or that of `known` if it may have been rewritten since. */
+export async function provenFingerprint(reader: Reader, known: Known, seen: Seen): Promise<string> {
+  const isProven =
+    isTouchedSince(known.fingerprint, seen.fingerprint) && (await isUnwritten(reader, known, seen));
+  return isProven ? seen.fingerprint : known.fingerprint;
+}
+
+/**
+ * Returns the base version to compare `seen` with. An update whose result was lost may have given the file
+ * its mtime. The base version lists such an update if it was dropped, and its retry passes `isRetimed`.
+ */
+export function knownOf(
+  base: BaseVersion | undefined,
+  seen: Seen,
+  { isRetimed = false } = {},
+): Known | undefined {
+  if (base?.object === undefined) return undefined;
+  const { object, uploads } = base;
+  const alike = uploads.filter(
+    ({ size, mtime }) => size === seen.size && (isRetimed || hasGivenTime(mtime, seen)),
+  );
+  const hasNewMtime =
+    (isRetimed || alike.length > 0) &&
+    alike.every(({ op }) => op === undefined) &&
+    object.size === seen.size &&
+    changeSecondsOf(object.fingerprint) !== undefined;
+  const retimed = hasNewMtime ? withChangeTimeOf(object.fingerprint, seen.fingerprint) : undefined;
+  const fingerprint = retimed ?? object.fingerprint;
+  const isIt = contentPart(fingerprint) === contentPart(seen.fingerprint);
+  return { fingerprint, checksum: isIt ? object.checksum : undefined };
 }
 
 /**
@@ -41,89 +102,33 @@ export function ctimeConditionOf(base: BaseVersion | undefined): CtimeCondition 
  * it would destroy those bytes. Only the ctime shows that, and an outside chmod looks the same.
  */
 export async function mayHideRewrite(
-  ufs: UnderFileSystem,
+  reader: Reader,
   seen: Seen,
   base: BaseVersion | undefined,
-  { isInPlace = false } = {},
 ): Promise<boolean> {
   if (base?.hasLatestCtime !== true || isAliasOf(seen, base)) return false;
-  const [known, now] = [base.object!.fingerprint, seen.fingerprint];
-  if (!isTouchedSince(known, now)) return false;
-  if (base.observed?.some((each) => each.fingerprint === now) === true) return false;
-  const { hostFile } = seen;
-  // In a retry, the other hard link may be the hidden one that an earlier attempt has made.
-  if (isInPlace && hostFile !== undefined && base.uploads.length === 0)
-    return (await ownChanges.examine(known, seen)).cause !== "weir";
-  const name = `${layeringOf(ufs).holderOf(known).ufs?.uri}/${seen.path}`;
-  return ownChanges.mayLoseRewrite({ name, fingerprint: now, hostFile }, known, { isExact: true });
-}
-
-/** Call when an operation finds the file of `base` at a hidden path, where it keeps no bytes for long. */
-export function noteHidden(base: BaseVersion | undefined): void {
-  if (base?.hasUnknownLinks === true) ownChanges.noteLostName(base.object?.fingerprint);
-}
-
-/** Returns the fingerprint of `seen` if records show that only Weir has touched it, and else `known`. */
-export async function withRecordedChanges({ known, seen }: Before): Promise<string | undefined> {
-  const now = seen.fingerprint;
-  if (known === undefined || !isTouchedSince(known, now)) return known;
-  return (await ownChanges.examine(known, seen)).cause === "weir" ? now : known;
+  if (base.observed?.some((each) => each.fingerprint === seen.fingerprint) === true) return false;
+  return !(await isUnwritten(reader, knownOf(base, seen)!, seen));
 }
 
 /**
- * Returns whether the rename or link that has given a local file its name may have caused its ctime. That
- * call has stamped the directory too, so a file that is younger than its directory was touched afterwards.
- */
-export async function mayHaveCtimeOfName(ufs: UnderFileSystem, seen: Seen): Promise<boolean> {
-  const fileSec = changeSecondsOf(seen.fingerprint);
-  if (fileSec === undefined) return true;
-  const layer = layeringOf(ufs).holderOf(seen.fingerprint).ufs;
-  const directory = await layer?.stat(splitPath(seen.path).parent);
-  const directorySec = changeSecondsOf(directory?.fingerprint ?? "") ?? -Infinity;
-  // The kernel reads its clock for each of the two, and some file systems keep only whole seconds.
-  return fileSec <= directorySec + 1;
-}
-
-/**
- * Like `withRecordedChanges`, before a change that destroys no bytes. Pass the result to `keepingTouch`.
- *
- * With `isDone`, an attempt whose result was lost has made the change, and may have left this ctime. It
- * then passes for Weir's, unless that attempt would have left a record. This relies on the masters: another
- * program rewrites the file, Weir renames it, and the worker crashes. Nothing on the disk shows the rewrite any
- * more. So an attempt that cannot explain a ctime changes nothing until the masters have stored that fact.
- * @throws WeirError `Cancelled` for that purpose
- */
-export async function withOwnChanges(
-  { reportsCtimes }: { readonly reportsCtimes?: boolean | undefined },
-  { known, seen }: Before,
-  { isDone = false } = {},
-): Promise<string | undefined> {
-  const now = seen.fingerprint;
-  if (known === undefined || !isTouchedSince(known, now)) return known;
-  const { cause, hasOwnChange } = await ownChanges.examine(known, seen);
-  if (cause !== "unrecorded") return cause === "weir" ? now : known;
-  if (isDone) return seen.hostFile === undefined || !hasOwnChange ? now : known;
-  if (reportsCtimes !== true) return known;
-  ownChanges.noteOutside(now);
-  const reason = "another program has touched it, which the masters must learn first";
-  throw new WeirError("Cancelled", `Cannot change "${seen.path}" yet: ${reason}`);
-}
-
-/**
- * Returns the fingerprint to record after Weir has changed a name or the attributes of a file.
+ * Call before changing a name or the attributes of `seen`. Returns a function that turns the file's
+ * fingerprint after that change into the one to report.
  *
  * Another program rewrites a local file and restores its mtime, so only the ctime shows that. Weir then
  * renames the file, which changes the ctime again. If Weir recorded that one, it would take its cached
  * blocks for the file's content forever.
  */
-export function keepingTouch(
-  { known, seen }: Before,
-  after: string | undefined,
-): string | undefined {
-  if (known === undefined || after === undefined) return after;
-  const isUnknown =
-    changeSecondsOf(known) === 0 && contentPart(known) === contentPart(seen.fingerprint);
-  return isUnknown || isTouchedSince(known, seen.fingerprint)
-    ? withChangeTimeOf(known, after)
-    : after;
+export async function keepingDoubt(
+  reader: Reader,
+  known: Known | undefined,
+  seen: Seen,
+): Promise<(after: string) => string> {
+  if (known === undefined || (await isUnwritten(reader, known, seen))) return (after) => after;
+  return (after) => withChangeTimeOf(known.fingerprint, after) ?? known.fingerprint;
+}
+
+/** Returns the `checksum` field for the result of a change that has kept the bytes of `known`. */
+export function checksumField(known: Pick<Known, "checksum"> | undefined): Pick<Known, "checksum"> {
+  return known?.checksum === undefined ? {} : { checksum: known.checksum };
 }

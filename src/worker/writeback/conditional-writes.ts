@@ -54,7 +54,7 @@ export async function trashConditionally(
     source !== undefined &&
     (!(await checks.isOurs(source, base!)) ||
       isRewritten(source, base) ||
-      (await mayHideRewrite(ufs, source, base)));
+      (await mayHideRewrite(context, source, base)));
   if (isOther) {
     if ((await checks.stat(to)) === undefined) return skipped;
     const reason = "another program has written it, either before or after an earlier attempt";

@@ -1,19 +1,10 @@
 /** Deletes files and directories from a UFS, unless another program has changed them. */
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import type { BaseVersion } from "../../rpc/protocol/conflicts.ts";
-import { contentPart } from "../../ufs/local/stat.ts";
 import type { FileDeleteResult, FileToRemove } from "../../ufs/types.ts";
 import { isReplaced } from "./replaced-directories.ts";
 import { type ActionContext, type ActionOf, type Outcome, skipped } from "./actions.ts";
-import {
-  ctimeConditionOf,
-  keepingTouch,
-  mayHaveCtimeOfName,
-  mayHideRewrite,
-  noteHidden,
-  withOwnChanges,
-  withRecordedChanges,
-} from "./change-times.ts";
+import { ctimeConditionOf, mayHideRewrite, provenFingerprint } from "./change-times.ts";
 import { assertConditional, timeTestOf } from "./found-versions.ts";
 
 export async function deleteEntry(
@@ -21,7 +12,7 @@ export async function deleteEntry(
   action: ActionOf<"delete">,
 ): Promise<Outcome> {
   const { ufs, checks, attempt } = context;
-  const { path, of, base, unlinked, keepsMarker, directory } = action;
+  const { path, of, base, keepsMarker, directory } = action;
   if (of !== "file") {
     if (isReplaced(directory, directory && (await ufs.stat(path)))) return skipped;
     if (keepsMarker === true && (await checks.hasMarker(path))) return skipped;
@@ -30,47 +21,45 @@ export async function deleteEntry(
     // skipped.
     return (await ufs.stat(path)) === undefined ? {} : skipped;
   }
-  const afterUnlink = base?.linkTo && (await beforeUnlink(context, path, base));
-  const fingerprint = await conditionToDelete(context, path, base);
-  assertConditional(base, fingerprint);
-  const end =
-    typeof fingerprint === "object"
-      ? fingerprint
-      : await ufs.delete(path, {
-          of,
-          ...conditionsOf(base, fingerprint),
-          unlinked,
-          ...attempt,
-        });
-  if (end.movedToUnlinkedPath) noteHidden(base);
+  const end = await deleteFile(context, action);
   return {
     movedToUnlinkedPath: end.movedToUnlinkedPath,
     ...(end.isChanged && skipped),
-    ...(await afterUnlink?.()),
+    ...(base?.linkTo && (await afterUnlink(context, base.linkTo))),
   };
 }
 
-/** Returns a function that reports the ctime that a file has after the removal of a further hard link. */
-async function beforeUnlink(
-  { ufs, checks, attempt }: ActionContext,
-  path: string,
-  base: BaseVersion,
-): Promise<() => Promise<Outcome>> {
-  const { path: primaryPath, fingerprint: known } = base.linkTo!;
-  const seen = await checks.statSourceWithMetadata(path, base);
-  // An attempt whose result was lost has made the link.
-  const isUnconfirmed =
-    seen !== undefined && base.linked !== undefined && (await mayHaveCtimeOfName(ufs, seen));
-  const own = isUnconfirmed
-    ? await withOwnChanges(attempt, { known, seen }, { isDone: true })
-    : seen && (await withRecordedChanges({ known, seen }));
-  return async () => {
-    const primary = await checks.stat(primaryPath);
-    if (primary === undefined) return {};
-    if (seen === undefined || contentPart(seen.fingerprint) !== contentPart(known))
-      return { fingerprint: await withRecordedChanges({ known, seen: primary }) };
-    return { fingerprint: keepingTouch({ known: own, seen }, primary.fingerprint) };
-  };
+type FileDelete = Pick<ActionOf<"delete">, "path" | "base" | "unlinked">;
+
+/** Trusts the base version where that saves a stat. With `isInDoubt`, such a delete has spared the file. */
+async function deleteFile(
+  context: ActionContext,
+  file: FileDelete,
+  { isInDoubt = false } = {},
+): Promise<FileDeleteResult> {
+  const { ufs, attempt } = context;
+  const { path, base, unlinked } = file;
+  const fingerprint = await conditionToDelete(context, file, { isInDoubt });
+  assertConditional(base, fingerprint);
+  if (typeof fingerprint === "object") return fingerprint;
+  const conditions = conditionsOf(base, fingerprint);
+  const end = await ufs.delete(path, { of: "file", ...conditions, unlinked, ...attempt });
+  return isInDoubt ? end : afterSparing(context, file, end);
+}
+
+/** Deletes a spared local file after all, if its checksum shows that only its ctime has changed. */
+async function afterSparing(context: ActionContext, file: FileDelete, end: FileDeleteResult) {
+  const mayBeIntact = end.isChanged === true && file.base?.object?.checksum !== undefined;
+  return mayBeIntact ? deleteFile(context, file, { isInDoubt: true }) : end;
+}
+
+/** Reports the ctime that a file has after the removal of a further hard link. */
+async function afterUnlink(
+  context: ActionContext,
+  known: NonNullable<BaseVersion["linkTo"]>,
+): Promise<Outcome> {
+  const primary = await context.checks.stat(known.path);
+  return primary ? { fingerprint: await provenFingerprint(context, known, primary) } : {};
 }
 
 function conditionsOf(base: BaseVersion | undefined, fingerprint: string | undefined) {
@@ -83,16 +72,16 @@ export async function deleteFiles(
 ): Promise<Outcome> {
   const { ufs, attempt } = context;
   const ends = new Map<number, FileDeleteResult>();
-  const batch: (FileToRemove & { readonly op: number })[] = [];
+  const batch: (FileToRemove & FileDelete & { readonly op: number })[] = [];
   for (const { op, path, base, unlinked } of files) {
-    const fingerprint = await conditionToDelete(context, path, base);
+    const fingerprint = await conditionToDelete(context, { path, base });
     assertConditional(base, fingerprint);
     if (typeof fingerprint === "object") ends.set(op, fingerprint);
-    else batch.push({ op, path, unlinked, ...conditionsOf(base, fingerprint) });
+    else batch.push({ op, path, base, unlinked, ...conditionsOf(base, fingerprint) });
   }
   const done = await ufs.deleteFiles(batch, attempt);
-  for (const [i, { op }] of batch.entries()) ends.set(op, done[i]!);
-  for (const { op, base } of files) if (ends.get(op)!.movedToUnlinkedPath) noteHidden(base);
+  for (const [i, file] of batch.entries())
+    ends.set(file.op, await afterSparing(context, file, done[i]!));
   const ops = files.map(({ op }) => op);
   const failed = ops.flatMap((op) => {
     const { error } = ends.get(op)!;
@@ -109,18 +98,19 @@ export async function deleteFiles(
  * one. If the path has no object that Weir may delete, returns the delete's final result instead.
  */
 async function conditionToDelete(
-  { ufs, checks }: ActionContext,
-  path: string,
-  base: BaseVersion | undefined,
+  context: ActionContext,
+  { path, base }: FileDelete,
+  { isInDoubt = false } = {},
 ): Promise<string | undefined | FileDeleteResult> {
+  const { ufs, checks } = context;
   if (base === undefined) return undefined;
   const known = base.object?.fingerprint;
   const mayBeAlias = base.copyOf !== undefined && capabilitiesOf(ufs).isHostDirectory;
-  if ((base.target ?? base.observed) === undefined && base.uploads.length === 0 && !mayBeAlias)
-    return known ?? { movedToUnlinkedPath: false };
+  const isCertain = (base.target ?? base.observed) === undefined && base.uploads.length === 0;
+  if (isCertain && !mayBeAlias && !isInDoubt) return known ?? { movedToUnlinkedPath: false };
   const seen = await checks.statSourceWithMetadata(path, base);
   if (seen === undefined) return known ?? { movedToUnlinkedPath: false };
-  const isTouched = await mayHideRewrite(ufs, seen, base);
+  const isTouched = await mayHideRewrite(context, seen, base);
   if (!isTouched && (await checks.isOurs(seen, base))) return seen.fingerprint;
   return known ?? { movedToUnlinkedPath: false, isChanged: true };
 }

@@ -17,7 +17,7 @@
  * Invariant: an object written outside Weir is never moved, deleted or replaced with other bytes.
  * Actions on Weir's own hidden files have no base version and are unconditional.
  */
-import { hasCode } from "../../lib/errors.ts";
+import { hasCode, WeirError } from "../../lib/errors.ts";
 import { isRefusal } from "../../lib/ufs-failures.ts";
 import { refusedNameCodes } from "../../rpc/protocol/conflicts.ts";
 import type { UfsAction } from "../../rpc/protocol/worker/ufs-actions.ts";
@@ -25,6 +25,7 @@ import type { UnderFileSystem } from "../../ufs/types.ts";
 import { layeringOf } from "../../ufs/layering.ts";
 import { mayActFirst } from "./act-first.ts";
 import { BaseChecks } from "./base-checks.ts";
+import { mayHideRewrite } from "./change-times.ts";
 import type { Rights } from "../../rpc/inode-rules/rights.ts";
 import { restoreParents, createdPathOf } from "./parents.ts";
 import {
@@ -158,6 +159,10 @@ export class WritebackExecutor {
       }
       case "migrate": {
         const { path, from, to, keep, fingerprint, properties: clientProperties } = action;
+        // The copy of a rewritten local file would pass for the base version.
+        const seen = action.base?.hasLatestCtime && (await checks.stat(path));
+        if (seen && (await mayHideRewrite(context, seen, action.base)))
+          throw new WeirError("Stale", `Cannot move "${path}": it was changed outside Weir`);
         return {
           fingerprint: await layeringOf(ufs).relocate(path, {
             from,

@@ -4,7 +4,7 @@ import { isStoredAs, type ObjectVersion } from "../../rpc/protocol/conflicts.ts"
 import type { Expected, UnderFileSystem } from "../../ufs/types.ts";
 import type { ActionContext, ActionOf } from "./actions.ts";
 
-type Uploaded = Pick<ObjectVersion, "fingerprint" | "writtenSec">;
+type Uploaded = Pick<ObjectVersion, "fingerprint" | "writtenSec" | "checksum">;
 
 const maxRemembered = 256;
 /** The results of this worker's latest large uploads to each UFS. */

@@ -5,12 +5,12 @@ import { areOfOneFile, changeSecondsOf, contentPart } from "../../ufs/local/stat
 import { layeringOf } from "../../ufs/layering.ts";
 import type { Seen } from "./base-checks.ts";
 import {
+  checksumField,
   isAliasOf,
-  keepingTouch,
-  mayHaveCtimeOfName,
+  keepingDoubt,
+  knownOf,
   mayHideRewrite,
-  noteHidden,
-  withOwnChanges,
+  provenFingerprint,
 } from "./change-times.ts";
 import { portableOf } from "../../ufs/object-store/client-properties.ts";
 import { hasWorkersOwner, outsideRights } from "./rights-checks.ts";
@@ -63,7 +63,7 @@ export async function renameFile(
     // another program has removed.
     if (expected === null && isNextLink(source, action)) {
       // That removal has changed the ctime, and may hide a rewrite. The file then stays for the next sync.
-      if (await mayHideRewrite(ufs, source, base)) return { stored: base?.object };
+      if (await mayHideRewrite(context, source, base)) return { stored: base?.object };
       const end = await ufs.delete(from, { of: "file", fingerprint, ...attempt });
       return end.isChanged === true ? skipped : { stored: versionOf(source) };
     }
@@ -74,7 +74,7 @@ export async function renameFile(
     const conditions = { expected, source: fingerprint, isSourceTime: timeTestOf(base) };
     const { written, onWritten } = storeTime();
     assertConditional(targetBase, conditions.expected);
-    const keepingTouches = await touchesOf(context, action, source);
+    const toReport = await keepingDoubts(context, action, source);
     const done = await ufs.rename(from, to, {
       ...options,
       ...conditions,
@@ -86,7 +86,7 @@ export async function renameFile(
     // The appended bytes remain an outside change, which the next sync loads.
     if (!isSourceOurs) return { ...done, stored: base?.object };
     const moved = await afterRename(context, action, { ...source, ...written });
-    return { ...done, ...keepingTouches(moved) };
+    return { ...done, ...toReport(moved) };
   }
   const target = await checks.statWithMetadata(to);
   if (target === undefined) return skipped;
@@ -102,31 +102,29 @@ export async function renameFile(
         };
   if (!isTargetOurs) return { ...done, stored: base?.object };
   const moved = await afterRename(context, action, withExpectedTimes(target, base));
-  if (done.movedToUnlinkedPath) noteHidden(targetBase);
-  const isDone = await mayHaveCtimeOfName(ufs, target);
-  return { ...done, ...(await touchesOf(context, action, target, { isDone }))(moved) };
+  return { ...done, ...(await keepingDoubts(context, action, target))(moved) };
 }
 
-/** Returns a function that applies `keepingTouch` to both fingerprints in the outcome of a rename. */
-async function touchesOf(
-  { attempt }: ActionContext,
+/** Like `keepingDoubt`, for both fingerprints in the outcome of a rename: the name's and the cache's. */
+async function keepingDoubts(
+  context: ActionContext,
   { base, fingerprint }: ActionOf<"rename">,
   seen: Seen,
-  progress?: { readonly isDone: boolean },
 ): Promise<(moved: Outcome) => Outcome> {
-  const known = base?.object?.fingerprint;
-  const ofName = await withOwnChanges(attempt, { known, seen }, progress);
+  const known = knownOf(base, seen);
+  const ofName = await keepingDoubt(context, known, seen);
   const ofCache =
-    (fingerprint ?? known) === known
+    fingerprint === undefined || fingerprint === base?.object?.fingerprint
       ? ofName
-      : await withOwnChanges(attempt, { known: fingerprint, seen }, progress);
+      : await keepingDoubt(context, { fingerprint, ...checksumField(known) }, seen);
   return ({ stored, ...moved }) => ({
     ...moved,
     stored: stored && {
       ...stored,
-      fingerprint: keepingTouch({ known: ofName, seen }, stored.fingerprint)!,
+      ...checksumField(known),
+      fingerprint: ofName(stored.fingerprint),
     },
-    fingerprint: keepingTouch({ known: ofCache, seen }, moved.fingerprint),
+    fingerprint: moved.fingerprint && ofCache(moved.fingerprint),
   });
 }
 
@@ -158,20 +156,27 @@ async function afterRename(
   // The masters recognize an observed object by its whole fingerprint.
   const isObserved =
     base?.observed?.some((each) => each.fingerprint === moved.fingerprint) ?? false;
-  const isSame =
-    now !== undefined && !isObserved && contentPart(now) === contentPart(moved.fingerprint);
+  const isSame = now !== undefined && contentPart(now) === contentPart(moved.fingerprint);
+  // The directories were synced between the rename and this stat, which leaves time for a rewrite.
+  const proven = isSame ? await provenFingerprint(context, moved, stat!) : moved.fingerprint;
+  const layering = layeringOf(ufs);
+  const renamed = await layering.fingerprintAfterRename(to, { known, now });
+  // A union may have copied the file to a local layer, where only the copy's ctime can be compared.
+  const isCopy =
+    renamed !== undefined &&
+    changeSecondsOf(renamed) !== undefined &&
+    layering.holderOf(renamed).ufs !== layering.holderOf(moved.fingerprint).ufs;
   // An alias may have any content, which must not pass for the version that it had.
   const stored = isAliasOf(moved, base)
     ? base?.object
     : versionOf({
         ...moved,
         ...(hasOtherRights && { writtenSec: undefined }),
-        ...(isSame && { fingerprint: now }),
+        ...(!isObserved && { fingerprint: isCopy ? renamed : proven }),
       });
-  const layering = layeringOf(ufs);
   return {
     stored,
-    fingerprint: await layering.fingerprintAfterRename(to, { known, now }),
+    fingerprint: isSame && renamed !== undefined ? proven : renamed,
     ...(layering.renameMayChangeOwner && !hasWorkersOwner(moved) && (await afterCopy(context, to))),
   };
 }

@@ -8,21 +8,16 @@ import {
   replacedSource,
   unchangedRanges,
 } from "../../rpc/protocol/types/layouts.ts";
-import { contentPart, withChangeTimeOf } from "../../ufs/local/stat.ts";
+import { changeSecondsOf, contentPart, withChangeTimeOf } from "../../ufs/local/stat.ts";
 import type { ByteRange, Expected } from "../../ufs/types.ts";
 import type { UfsStat } from "../../ufs/entries.ts";
 import type { ReadObject } from "../read/layout-source.ts";
 import type { Seen } from "./base-checks.ts";
-import {
-  ctimeConditionOf,
-  keepingTouch,
-  mayHaveCtimeOfName,
-  mayHideRewrite,
-  withOwnChanges,
-} from "./change-times.ts";
+import { checksumField, ctimeConditionOf, keepingDoubt, mayHideRewrite } from "./change-times.ts";
 import { outsideRights, hasRightsInMetadata } from "./rights-checks.ts";
 import { pickRights, type Rights } from "../../rpc/inode-rules/rights.ts";
 import { conflictError, requireMetadata } from "../../ufs/conditions.ts";
+import { UploadChecksum } from "./upload-checksums.ts";
 import { uploadOnce } from "./finished-uploads.ts";
 import {
   type ActionContext,
@@ -140,30 +135,27 @@ async function uploadFile(
 
 /** Makes the path a hard link of the primary link's object. Returns undefined if it needs a copy. */
 async function linkToPrimary(
-  { ufs, checks, attempt }: ActionContext,
+  context: ActionContext,
   { path, base, layout }: ActionOf<"persist">,
 ): Promise<Outcome | undefined> {
+  const { ufs, checks, attempt } = context;
   if (base?.linkTo === undefined) return undefined;
   const { path: from, fingerprint: known } = base.linkTo;
   const [primary, seen] = await Promise.all([checks.stat(from), checks.stat(path)]);
   if (primary === undefined || contentPart(primary.fingerprint) !== contentPart(known))
     return undefined;
-  const outcomeOf = (fingerprint: string) => ({
-    fingerprint,
-    stored: versionOf({ ...primary, fingerprint }),
+  const toReport = await keepingDoubt(context, base.linkTo, primary);
+  const outcomeOf = (after: string) => ({
+    fingerprint: toReport(after),
+    stored: versionOf({ ...primary, fingerprint: toReport(after) }),
     rights: pickRights(primary),
   });
-  const isLinked = seen?.hostFile !== undefined && seen.hostFile === primary.hostFile;
-  const isDone = isLinked && (await mayHaveCtimeOfName(ufs, seen));
-  const before = {
-    known: await withOwnChanges(attempt, { known, seen: primary }, { isDone }),
-    seen: primary,
-  };
-  if (isLinked) return outcomeOf(keepingTouch(before, primary.fingerprint)!);
+  if (seen?.hostFile !== undefined && seen.hostFile === primary.hostFile)
+    return outcomeOf(primary.fingerprint);
   const isOurs =
     seen !== undefined &&
     (await checks.isWholeVersion(seen, base)) &&
-    !(await mayHideRewrite(ufs, seen, base));
+    !(await mayHideRewrite(context, seen, base));
   // Another program has changed or removed this link. The file has its other names, and the next sync
   // takes this one from it.
   const wasLink = base.copyOf !== undefined && base.inode === layout.status.inode;
@@ -171,8 +163,7 @@ async function linkToPrimary(
   if (!isOurs && seen !== undefined) return undefined;
   const conditions = { expected: seen?.fingerprint ?? null, source: known };
   const fingerprint = await ufs.link?.(path, from, { ...conditions, ...attempt });
-  if (fingerprint === undefined) return undefined;
-  return outcomeOf(keepingTouch(before, fingerprint)!);
+  return fingerprint === undefined ? undefined : outcomeOf(fingerprint);
 }
 
 /** Uploads a file. Read errors are returned as `readError`; UFS write errors are thrown. */
@@ -239,15 +230,20 @@ async function upload(
     const changed = otherRightsOf(old);
     if (changed !== undefined) return otherRights(path, changed);
     readObject = await checks.readerIfTouched(layout.ufs, { path, found: expected });
-    const isTouched = old && (await mayHideRewrite(ufs, old, base, { isInPlace: isEdit(action) }));
+    const isTouched = old && (await mayHideRewrite(context, old, base));
     if (isTouched && !keepsAllOf(old, layout) && !(await isIdentical(old))) return occupied(path);
+    const earlier =
+      old === undefined ? await statIfAttempted(context, action, expected) : undefined;
+    if (earlier && !(await checks.hasBytes(earlier, size, bytes))) return occupied(path);
     let copied: readonly ByteRange[] = [];
+    const checksum = attempt.reportsChecksums === true ? new UploadChecksum() : undefined;
     // An upload can take hours. If somebody runs chmod on the old file in the UFS meanwhile, the new
     // file would undo that. So the rights are checked again after the last chunk.
     async function* checkedBytes(): AsyncIterable<Uint8Array> {
       let takenBytes = 0;
       for await (const chunk of bytes(copied, true)) {
         takenBytes += chunk.length;
+        checksum?.add(chunk);
         yield chunk;
         // Report whole MiB. Otherwise the stuck upload of a small file would seem to advance
         // whenever another worker tries it.
@@ -282,7 +278,9 @@ async function upload(
     const write = async () => {
       assertConditional(base, options.expected);
       const fingerprint = await ufs.write(path, checkedBytes(), options);
-      return { fingerprint, ...written };
+      const isLocal = changeSecondsOf(fingerprint) !== undefined;
+      const sum = isLocal ? checksum?.of(size, { omitted: copied, old: base?.object }) : undefined;
+      return { fingerprint, ...written, ...checksumField({ checksum: sum }) };
     };
     const uploaded = await uploadOnce({ ufs, checks }, action, expected, write);
     const { fingerprint } = uploaded;
@@ -292,7 +290,8 @@ async function upload(
     // The cached pages of the old file pass to the new one, whose bytes they may not be.
     const marked = withChangeTimeOf(layout.ufs!.fingerprint, fingerprint) ?? fingerprint;
     // If the new file has taken its place, no client has seen those bytes, so none may destroy them.
-    const unseen = keeps === undefined ? stored : { ...stored, fingerprint: marked };
+    const unseen =
+      keeps === undefined ? stored : { ...stored, fingerprint: marked, checksum: undefined };
     return { fingerprint: marked, stored: unseen, rights };
   } catch (thrown) {
     if (replacedRights !== undefined) return otherRights(path, replacedRights);
@@ -314,6 +313,28 @@ async function statIfBase(
   const seen = await checks.statInSameLayer(action.path, found);
   requireMetadata(ufs, action.path, seen);
   return seen && { ...seen, path: action.path };
+}
+
+/**
+ * Stats a local file that passes for the result of an earlier attempt at this very version. Only its size
+ * and mtime say so, and another program may have rewritten it since.
+ */
+async function statIfAttempted(
+  { checks }: ActionContext,
+  { path, base, layout, salvage }: ActionOf<"persist">,
+  found: Expected,
+): Promise<Seen | undefined> {
+  if (!found || !base?.uploads.length || changeSecondsOf(found) === undefined) return undefined;
+  if (salvage === true || base.observed?.some((each) => each.fingerprint === found))
+    return undefined;
+  const seen = await checks.statTarget(path);
+  const alike = base.uploads.filter(
+    ({ size, mtime }) => size === seen?.size && hasGivenTime(mtime, seen),
+  );
+  const last = base.uploads.at(-1)!;
+  const isThis = ({ op, version }: typeof last) =>
+    op === last.op && version === layout.status.version;
+  return alike.length > 0 && alike.every(isThis) ? seen : undefined;
 }
 
 /** Returns whether an upload only appends to the file `old`. */

@@ -124,6 +124,13 @@ export function useLocalFiles(isUnion: boolean) {
     await fs.writeFile(host(name), content);
     await fs.utimes(host(name), 1000, 1000);
   }
+  /** Gives a file other bytes, and keeps the size and mtime that it has. */
+  async function rewrite(name: string) {
+    const { atimeMs, mtimeMs } = await fs.stat(host(name));
+    await nextCtime();
+    await fs.writeFile(host(name), theirs);
+    await fs.utimes(host(name), atimeMs / 1000, mtimeMs / 1000);
+  }
   async function sync(name?: string) {
     nowMs++;
     const signal = AbortSignal.any([]);
@@ -178,6 +185,7 @@ export function useLocalFiles(isUnion: boolean) {
     versionOf,
     at,
     fill,
+    rewrite,
     sync,
     write,
     unlink,

@@ -202,6 +202,7 @@ class WorkerProcess {
         unhealthy: undefined,
         term: this.tasks.term,
         ending: this.tasks.ending,
+        formerOps: this.tasks.formerOps,
         taskIds: this.tasks.ids,
       };
       await world.steps.next();

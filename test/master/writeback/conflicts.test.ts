@@ -16,6 +16,7 @@ import { decode } from "../../../src/lib/codec/schema.ts";
 import { findConflicts } from "../../../src/master/writeback/conflicts.ts";
 import { UfsObserver } from "../../../src/master/ufs-sync/observer.ts";
 import { conflict } from "../../../src/master/state/core/records/writeback.ts";
+import { ownChanges } from "../../../src/ufs/local/own-changes.ts";
 import { openUfs } from "../../../src/ufs/open.ts";
 import type { UnderFileSystem } from "../../../src/ufs/types.ts";
 import { UnionFileSystem } from "../../../src/ufs/union/union.ts";
@@ -471,15 +472,15 @@ for (const [title, open] of Object.entries(stores)) {
     it("checks each hard link against its own base version", async () => {
       // The masters take the world's root for a local directory, whose links are no copies.
       if (open === bucket) world.mountAsBucket();
-      const old = write("a");
+      write("a");
       for (const path of ["b", "c"])
         world.machine.done({ kind: "link", inode: inode("a"), ...link(path) });
       await world.settle();
       const ours = write("a");
       await nextCtime();
       await outside("b");
-      // A local link is no copy, and its removal changes the file's ctime as a rewrite would.
-      if (open === local) await expect({ a: old, "a~": ours, b: "theirs", c: ours }, ["copy"]);
+      // A local link is no copy, so the outside write has only taken a name from the file.
+      if (open === local) await expect({ a: ours, b: "theirs", c: ours }, []);
       else await expect({ a: ours, b: "theirs", "b~": ours, c: ours }, ["copy"]);
     });
 
@@ -837,11 +838,21 @@ for (const [title, open] of Object.entries(stores)) {
 
     if (open !== bucket) {
       it("does not grant permissions again that were removed outside", async () => {
-        const old = await stored("a");
+        await stored("a");
         const id = inode("a");
-        await nextCtime();
-        await ufs.setAttributes("a", { mode: 0o640 });
-        // The new ctime could stand for a rewrite.
+        const chmodOutside = async (mode: number) => {
+          await nextCtime();
+          await ufs.setAttributes("a", { mode });
+          ownChanges.clear();
+        };
+        await chmodOutside(0o640);
+        const old = write("a");
+        await expect({ a: old }, []);
+        assert.equal((await ufs.stat("a"))?.mode, 0o640);
+        // The version that a sync loads has no checksum, so the next ctime could stand for a rewrite.
+        await chmodOutside(0o644);
+        await sync();
+        await chmodOutside(0o640);
         await expect({ a: old, "a~": write("a") }, ["copy"]);
         const copy = world.machine.inode(id).link!.name;
         for (const path of ["a", copy]) assert.equal((await ufs.stat(path))?.mode, 0o640);

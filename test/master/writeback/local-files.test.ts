@@ -4,9 +4,13 @@
  */
 import assert from "node:assert/strict";
 import * as fs from "node:fs/promises";
-import { setTimeout as sleep } from "node:timers/promises";
 import { seededRandom } from "../../../src/lib/clock.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
+import { localVersionOf } from "../../../src/lib/own-ctimes.ts";
+import { ownChanges as records } from "../../../src/ufs/local/own-changes.ts";
+import { baseForTask } from "../../../src/master/writeback/change-times.ts";
+import type { FileSources } from "../../../src/worker/writeback/actions.ts";
+import { WritebackExecutor } from "../../../src/worker/writeback/executor.ts";
 import { nextCtime } from "../../support/ctime.ts";
 import { pageOf } from "../state/machine-fixture.ts";
 import { lostResult, old, theirs, useLocalFiles } from "../support/local-files.ts";
@@ -20,6 +24,7 @@ for (const isUnion of [false, true]) {
       inode,
       versionOf,
       fill,
+      rewrite,
       sync,
       write,
       unlink,
@@ -128,6 +133,23 @@ for (const isUnion of [false, true]) {
         await expect({});
       });
 
+      it(`overwrites its own upload after a crash in ${what}`, async () => {
+        write("a");
+        await t.world.settle();
+        t.world.writeEnd(inode("a"), { from: 24, to: 30, release: true });
+        await t.world.settle();
+        const version = versionOf("a");
+        [t.runs, t.crashes] = [2, true];
+        await nextCtime();
+        const name = await change();
+        await t.world.settle();
+        t.runs = 1;
+        assert.equal(await t.world.read(inode(name)), t.world.contentOf(inode(name), version));
+        const ours = write(name);
+        const left = ["a", "b", "c"].filter((each) => t.world.machine.child(t.world.top, each));
+        await expect(Object.fromEntries(left.map((each) => [each, ours])));
+      });
+
       it(`overwrites it after ${what}`, async () => {
         const name = await change();
         await t.world.settle();
@@ -157,20 +179,67 @@ for (const isUnion of [false, true]) {
     }
 
     for (const what of ["a chmod", "a rename", ...(isUnion ? [] : ["a new link"])]) {
-      it(`notices a rewrite between ${what} whose result is lost and its retry`, async () => {
-        const name = await ownChanges[what]!();
-        [t.runs, t.crashes] = [2, true];
-        t.beforeRetry = async () => {
-          t.beforeRetry = undefined;
-          // A ctime within a second of the directory's passes for that of the new name.
-          if (what !== "a chmod") await sleep(1100);
-          await fill(name, theirs);
-        };
-        await t.world.settle();
-        await sync();
-        assert.equal(versionOf(name), 2);
-      });
+      for (const isUpload of [false, true]) {
+        const whose = isUpload ? "its upload" : "a loaded file";
+        it(`keeps a rewrite of ${whose} between ${what} whose result is lost and its retry`, async () => {
+          if (isUpload) write("a");
+          await t.world.settle();
+          const name = await ownChanges[what]!();
+          [t.runs, t.crashes] = [2, true];
+          t.beforeRetry = async () => {
+            t.beforeRetry = undefined;
+            await rewrite(name);
+          };
+          await t.world.settle();
+          t.runs = 1;
+          if (what === "a new link") unlink("b");
+          unlink(name);
+          await expect({ [name]: theirs }, ["notDeleted"]);
+        });
+      }
     }
+
+    it("saves a file atomically again after a crash in its rename", async () => {
+      let ours = "";
+      for (let save = 0; save < 2; save++) {
+        ours = write("new");
+        await t.world.settle();
+        await nextCtime();
+        [t.runs, t.crashes] = [2, true];
+        rename("new", "a");
+        await t.world.settle();
+        t.runs = 1;
+      }
+      await expect({ a: ours });
+    });
+
+    it("keeps a rewrite between an upload whose result is lost and its retry", async () => {
+      const { execute } = t.world;
+      t.world.execute = async (task, run) => {
+        t.world.execute = execute;
+        await execute(task, run);
+        await (t.world.realWork = rewrite("a"));
+        return { kind: "failed", taskId: task.taskId, code: "Cancelled", message: "crashed" };
+      };
+      const ours = write("a");
+      await expect({ a: theirs, "a~": ours }, ["copy"]);
+    });
+
+    it("retries a rename on the worker whose result an election has lost", async () => {
+      const { execute } = t.world;
+      const workers: number[] = [];
+      t.world.execute = async (task, run) => {
+        const result = await execute(task, run);
+        workers.push(t.world.workers.findIndex(({ tasks }) => tasks.ids.includes(task.taskId)));
+        if (workers.length % 2 === 1) t.world.newLeader();
+        return result;
+      };
+      for (let round = 0; round < 8; round++) {
+        rename(round === 0 ? "a" : `a${round}`, `a${round + 1}`);
+        await t.world.settle();
+        assert.deepEqual(workers.slice(2 * round), [workers.at(-1), workers.at(-1)]);
+      }
+    });
 
     it("notices a rewrite that has set the mode of a queued chmod", async () => {
       chmod("a");
@@ -209,14 +278,39 @@ for (const isUnion of [false, true]) {
       });
 
       for (const mtime of [undefined, { sec: 2000, nsec: 0 }]) {
-        it(`goes if the update${mtime ? " of its mtime" : ""} has run and lost its result`, async () => {
-          chmod("a", 0o600, mtime);
-          const [{ id: op, revision } = assert.fail()] = t.world.machine.pending();
-          t.world.machine.done({ kind: "ufsAttempt", op, revision });
-          await nextCtime();
-          await t.ufs.setAttributes("a", { mode: 0o600, mtime });
-          dropUpdate();
-          await expect({});
+        describe(`after the update${mtime ? " of its mtime" : ""} has run and lost its result`, () => {
+          async function runUpdate() {
+            await t.world.settle();
+            chmod("a", 0o600, mtime);
+            const [{ id: op, revision } = assert.fail()] = t.world.machine.pending();
+            t.world.machine.done({ kind: "ufsAttempt", op, revision });
+            await nextCtime();
+            await t.ufs.setAttributes("a", { mode: 0o600, mtime });
+          }
+
+          it("goes if the worker remembers that", async () => {
+            await runUpdate();
+            dropUpdate();
+            await expect({});
+          });
+
+          it("goes after a crash if it has the bytes of its upload", async () => {
+            write("a");
+            await runUpdate();
+            records.clear();
+            dropUpdate();
+            await expect({});
+          });
+
+          for (const isUpload of [false, true]) {
+            it(`stays if ${isUpload ? "its upload" : "it"} was rewritten since`, async () => {
+              if (isUpload) write("a");
+              await runUpdate();
+              await rewrite("a");
+              dropUpdate();
+              await expect({ a: theirs }, ["notDeleted"]);
+            });
+          }
         });
       }
     });
@@ -260,7 +354,77 @@ for (const isUnion of [false, true]) {
       await expect({});
     });
 
-    if (isUnion) return;
+    if (isUnion) {
+      for (const when of ["before", "after"]) {
+        it(`keeps a rewrite ${when} a rename that copies it from a lower layer`, async () => {
+          await fs.rename(host("a"), host("../cold/x"));
+          await sync();
+          rename("x", "y");
+          if (when === "before") await rewrite("../cold/x");
+          await t.world.settle();
+          if (when === "after") await rewrite("y");
+          unlink("y");
+          await expect({ y: theirs }, ["notDeleted"]);
+        });
+      }
+
+      for (const when of ["before", "during"]) {
+        it(`keeps a rewrite ${when} its move to another layer`, async () => {
+          const { fingerprint } = (await t.ufs.stat("a"))!;
+          const base = baseForTask(t.world.machine.state, { parent: t.world.top, name: "a" });
+          if (when === "before") await rewrite("a");
+          else t.onUploaded = () => rewrite("a");
+          const signal = AbortSignal.any([]);
+          const executor = new WritebackExecutor(t.ufs, {} as FileSources, { signal });
+          const move = { path: "a", from: "hot", to: "cold", keep: false, fingerprint, base };
+          await assert.rejects(executor.perform({ kind: "migrate", ...move }), { code: "Stale" });
+          await expect({ a: theirs });
+        });
+      }
+      return;
+    }
+
+    it("keeps a rewrite through a further link whose first link was removed outside", async () => {
+      link("a", "b");
+      await t.world.settle();
+      await fs.unlink(host("a"));
+      await rewrite("b");
+      unlink("b");
+      await expect({ b: theirs }, ["notDeleted"]);
+    });
+
+    it("keeps a rewrite through a new link whose delete overtakes the retry of another", async () => {
+      await nextCtime();
+      await fs.link(host("a"), host("b"));
+      forgetHints();
+      await sync("b");
+      const { execute } = t.world;
+      let [isLost, isOvertaken] = [false, false];
+      t.world.execute = async (task, run) => {
+        if (task.kind !== "writebackOp" || isOvertaken) return execute(task, run);
+        if (task.action.kind === "rename")
+          return execute(task, run).finally(() => (isOvertaken = true));
+        if (task.action.kind !== "delete") return execute(task, run);
+        if (!isLost) await execute(task, run).then(() => records.clear());
+        isLost = true;
+        return { kind: "failed", taskId: task.taskId, code: "Cancelled", message: "crashed" };
+      };
+      const ours = write("new");
+      await t.world.settle();
+      unlink("a");
+      await t.world.runUntil(() => isLost);
+      await rewrite("b");
+      rename("new", "b");
+      await t.world.settle();
+      assert.equal(await fs.readFile(host("b"), "utf8"), theirs);
+      assert.equal(
+        await fs.readFile(
+          host((await fs.readdir(host(""))).find((each) => each.startsWith(".b."))!),
+          "utf8",
+        ),
+        ours,
+      );
+    });
 
     describe("whose link has failed after changing its ctime", () => {
       const attempts = { count: 0 };
@@ -278,6 +442,20 @@ for (const isUnion of [false, true]) {
         link("a", "b");
         await t.world.runUntil(() => attempts.count > 1);
         await t.world.realWork;
+      });
+
+      it("keeps a rewrite that the record of a clone would cover", async () => {
+        await rewrite("a");
+        const { file, version, ctimeNs } = localVersionOf((await t.ufs.stat("a"))!.fingerprint)!;
+        const spans = [{ version, fromNs: "0", toNs: String(ctimeNs + 10n ** 11n), device: "0-0" }];
+        t.world.machine.done({ kind: "recordCtimes", records: [{ file, spans, isGone: false }] });
+        const [cancelled] = t.world.machine.pending();
+        unlink("b");
+        t.world.machine.ufsDone(cancelled!.id);
+        t.world.newLeader();
+        await t.world.settle();
+        const ours = write("a");
+        await expect({ a: theirs, "a~": ours }, ["copy"]);
       });
 
       for (const isRewritten of [false, true]) {

@@ -4,7 +4,8 @@ import * as fs from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { InodeId } from "../../../src/lib/ids.ts";
-import { emptyRecord, localVersionOf } from "../../../src/lib/own-ctimes.ts";
+import { localVersionOf } from "../../../src/lib/own-ctimes.ts";
+import { currentBootId } from "../../../src/lib/os/boot-id.ts";
 import { unlinkedPath } from "../../../src/lib/reserved-names.ts";
 import { LocalFileSystem } from "../../../src/ufs/local/local.ts";
 import { ownChanges } from "../../../src/ufs/local/own-changes.ts";
@@ -59,10 +60,10 @@ describe("the records of a local file with hard links", function () {
     assert.deepEqual(await visible(), []);
   });
 
-  it("let only one of its names go after a rewrite", async () => {
+  it("let none of its names go after a rewrite", async () => {
     await fill("a", "new");
     await Promise.all(names.map(hide));
-    assert.equal((await visible()).length, names.length - 1);
+    assert.deepEqual(await visible(), names);
   });
 
   it("do not count a hidden name as one that keeps a rewrite", async () => {
@@ -103,30 +104,39 @@ describe("the records of a local file with hard links", function () {
     assert.equal((await remove("a")).isChanged, true);
   });
 
-  for (const others of [0, 1]) {
-    it(`of a clone do not cover the rewrite of a file with ${others} other names`, async () => {
-      for (const name of names.slice(1 + others)) await remove(name);
-      if (others > 0) await hide("b");
+  it("keep a rewrite if they are dropped while its other link is a hidden one", async () => {
+    for (const name of names.slice(2)) await remove(name);
+    await hide("b");
+    ownChanges.clear();
+    await fill("a", "new");
+    assert.equal((await hide("a")).isChanged, true);
+  });
+
+  const clones = {
+    "on this machine": async () => `${await currentBootId()}-0`,
+    "with the same device number on another machine": async () => `0-${(await fs.stat(root)).dev}`,
+  };
+  for (const [where, deviceOf] of Object.entries(clones)) {
+    it(`of a clone ${where} do not cover a rewrite at the same moment`, async () => {
       await fill("a", "new");
       const { file, version, ctimeNs } = localVersionOf(fingerprint)!;
-      const toNs = (await fs.stat(host("a"), { bigint: true })).ctimeNs + 1_000_000_000n;
-      const span = { version, fromNs: String(ctimeNs), toNs: String(toNs), hostFile: "0-0" };
-      ownChanges.adopt([{ ...emptyRecord(file), spans: [span] }]);
+      const { ctimeNs: toNs } = await fs.stat(host("a"), { bigint: true });
+      const span = { version, fromNs: String(ctimeNs), toNs: String(toNs) };
+      ownChanges.adopt([{ file, spans: [{ ...span, device: await deviceOf() }], isGone: false }]);
       assert.equal((await hide("a")).isChanged, true);
     });
   }
 
-  it("still hold when the disk has got another device number", async () => {
+  it("hold after a restart of the worker", async () => {
     for (const name of names.slice(2)) await remove(name);
-    const [record] = ownChanges.report([], []);
+    const stored = ownChanges.report([], []);
     ownChanges.clear();
-    const spans = record!.spans.map((span) => ({ ...span, hostFile: "0-0" }));
-    ownChanges.adopt([{ ...record!, spans }]);
+    ownChanges.adopt(stored);
     for (const name of ["b", "a"]) await remove(name);
     assert.deepEqual(await all(), []);
   });
 
-  it("are not made for a file with one link", async () => {
+  it("are not reported for a file with one link", async () => {
     const ufs = mountOf("x");
     await fill("x", "one");
     await fill("y", "two");

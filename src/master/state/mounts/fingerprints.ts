@@ -43,7 +43,7 @@ export function isSameHostFile(before: string, after: string): boolean {
   return localFile.test(before) && identityOf(before) === identityOf(after);
 }
 
-/** Returns a local file's fingerprint with the ctime 0, which means that it is unknown. */
+/** Returns a local file's fingerprint with the ctime 0, so that it is the same before and after a link. */
 export function withUnknownCtime(fingerprint: string): string {
   return localFile.exec(fingerprint)?.[6] === undefined
     ? fingerprint
@@ -52,10 +52,6 @@ export function withUnknownCtime(fingerprint: string): string {
 
 export function isLocalFingerprint(fingerprint: string): boolean {
   return localFile.exec(fingerprint)?.[6] !== undefined;
-}
-
-export function hasUnknownCtime(fingerprint: string | undefined): boolean {
-  return localFile.exec(fingerprint ?? "")?.[6] === "0";
 }
 
 /** Returns whether both are fingerprints of local files, and the first has the later ctime. */

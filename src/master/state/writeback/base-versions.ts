@@ -35,7 +35,6 @@ import {
   isLocalFingerprint,
   isSameHostFile,
   mayBeSameObject,
-  withUnknownCtime,
 } from "../mounts/fingerprints.ts";
 import { mirrorsHost } from "./host-mirror.ts";
 import { seal } from "./sealing.ts";
@@ -261,13 +260,12 @@ export function advanceBase(
     put({ object: { ...base.object, fingerprint }, inode, rights });
   } else if (action.kind === "setAttributes" && isReplaced && base.object) {
     // The file was removed, so its update was dropped. An earlier attempt may have changed the object
-    // and lost its response. The delete that follows must accept it with either times.
+    // and lost its response. The delete that follows must recognize it with either mtime.
     const { mtime } = action;
     const { size } = base.object;
     if (base.updateOp === op.id) {
-      const loose = { ...base.object, fingerprint: withUnknownCtime(base.object.fingerprint) };
       const retimed = mtime ? [{ size, mtime, uid: action.rights.uid ?? base.rights?.uid }] : [];
-      putBase(context, target, { ...base, object: loose, uploads: [...base.uploads, ...retimed] });
+      putBase(context, target, { ...base, uploads: [...base.uploads, ...retimed] });
     } else if (mtime) addObserved(context, target, { ...base.object, mtime });
   }
 }

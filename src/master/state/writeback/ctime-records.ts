@@ -7,13 +7,7 @@
  */
 import { crc32 } from "../../../lib/codec/crc32.ts";
 import { list } from "../../../lib/codec/schema.ts";
-import {
-  type CtimeRecord,
-  ctimeRecord,
-  localVersionOf,
-  mergeRecords,
-  ownCtimeOf,
-} from "../../../lib/own-ctimes.ts";
+import { type CtimeRecord, ctimeRecord, mergeRecords } from "../../../lib/own-ctimes.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Context } from "../context/context.ts";
@@ -41,12 +35,4 @@ export function recordCtimes({ state }: Context, { records }: CommandOf<"recordC
     if (kept.length > 0) state.write(ctimeRow, key, kept.slice(-recordsPerRow));
     else if (row.length > 0) state.delete(key);
   }
-}
-
-/** Returns a local file's fingerprint with the ctime to which Weir's recorded changes have led. */
-export function afterOwnChanges(reader: PointReader, fingerprint: string): string {
-  const known = localVersionOf(fingerprint);
-  if (known === undefined) return fingerprint;
-  const ctimeNs = ownCtimeOf(ctimeRecordOf(reader, known.file), known);
-  return fingerprint.slice(0, -String(known.ctimeNs).length) + String(ctimeNs);
 }

@@ -19,13 +19,7 @@ import { arrivalKey } from "../core/keys.ts";
 import type { Inode, Link } from "../core/model.ts";
 import type { WritebackOp } from "../core/records/writeback.ts";
 import { inodeOf, isPrimaryLink, linksOf, primaryLinkOf } from "../core/queries.ts";
-import {
-  hasLaterCtime,
-  hasUnknownCtime,
-  isSameHostFile,
-  mayBeSameObject,
-} from "../mounts/fingerprints.ts";
-import { afterOwnChanges } from "./ctime-records.ts";
+import { hasLaterCtime, isSameHostFile, mayBeSameObject } from "../mounts/fingerprints.ts";
 import { mirrorsHost } from "./host-mirror.ts";
 import { baseOf, patchBase, putBase, sourceNameOf, targetNameOf } from "./base-versions.ts";
 
@@ -76,16 +70,15 @@ function awaitsName(reader: PointReader, { id }: Inode): boolean {
 }
 
 /**
- * Returns whether the entry's ctime is from an attempt to give the file a name, whose result is still unknown.
- * Such attempts can fail for hours, as on a full disk, and must not excuse an outside rewrite meanwhile.
+ * Returns whether the entry may have a name from an attempt whose result is still unknown. That result, or
+ * the retry, tells whose ctime it has. Attempts that fail, as for hours on a full disk, add no name.
  */
 export function isBeingLinked(reader: PointReader, file: Inode, entry: UfsEntry): boolean {
   if (file.nlink < 2) return false;
   const links = linksOf(reader, file.id);
   if (!links.some((link) => hasObject(file, baseOf(reader, link).linked))) return false;
   const storedNames = 1 + links.filter((link) => isAlias(reader, file, link)).length;
-  const own = afterOwnChanges(reader, objectFingerprintOf(file)!);
-  return (entry.linkCount ?? 1) > storedNames || !hasLaterCtime(entry.fingerprint, own);
+  return (entry.linkCount ?? 1) > storedNames;
 }
 
 /**
@@ -95,9 +88,7 @@ export function isBeingLinked(reader: PointReader, file: Inode, entry: UfsEntry)
 export function showsChangeOf(reader: PointReader, file: Inode, link: Link, entry: UfsEntry) {
   if (!isAlias(reader, file, link) || !hasObject(file, entry.fingerprint)) return false;
   if (file.attributesOp !== undefined || awaitsName(reader, file)) return false;
-  const own = sourceOf(file)?.fingerprint;
-  const known = hasUnknownCtime(own) ? baseOf(reader, link).object?.fingerprint : own;
-  return hasLaterCtime(entry.fingerprint, known ?? "");
+  return hasLaterCtime(entry.fingerprint, sourceOf(file)?.fingerprint ?? "");
 }
 
 /** Gives a file's aliases the base version that its primary link has. */
@@ -105,11 +96,13 @@ export function updateAliases(context: Context, id: InodeId): void {
   const { state } = context;
   const file = inodeOf(state, id);
   if (file === undefined || file.nlink < 2) return;
-  const { object, rights, inode, copyOf } = baseOf(state, primaryLinkOf(state, id)!);
-  if (inode !== id || copyOf !== undefined || !hasObject(file, object?.fingerprint)) return;
+  const primary = baseOf(state, primaryLinkOf(state, id)!);
+  const { object, rights, inode } = primary;
+  if (inode !== id || primary.copyOf !== undefined || !hasObject(file, object?.fingerprint)) return;
   for (const link of linksOf(state, id)) {
     if (!isAlias(state, file, link)) continue;
-    putBase(context, link, { object, rights, inode, copyOf: file.persistedVersion });
+    const copyOf = file.persistedVersion;
+    putBase(context, link, { object, rights, inode, copyOf, hasLatestCtime: true });
   }
 }
 
@@ -150,23 +143,15 @@ export function linkedFilesOf(reader: PointReader, op: WritebackOp): InodeId[] {
   return ids.size > 0 && mirrorsHost(reader, op.mountId) ? ([...ids] as InodeId[]) : [];
 }
 
-/**
- * Records the ctime of a file that has gained or lost an alias. If the operation has ended without
- * reporting one, as a cancelled attempt does, the file's record has it.
- */
-export function recordLinkChange(
-  context: Context,
-  id: InodeId,
-  reported: string | undefined,
-): void {
+/** Records the ctime of a file that has gained or lost an alias. */
+export function recordLinkChange(context: Context, id: InodeId, fingerprint: string): void {
   const { state } = context;
   const file = inodeOf(state, id);
   const known = file && objectFingerprintOf(file);
   if (file === undefined || known === undefined) return;
   const isSame = (other: string) => mayBeSameObject(known, other, { hasNewTime: false });
   // Another fingerprint is that of a copy, or shows an outside change.
-  if (reported !== undefined && !isSame(reported)) return;
-  const fingerprint = reported ?? afterOwnChanges(state, known);
+  if (!isSame(fingerprint)) return;
   const old = oldObjectIn(file);
   if (old === undefined) transition(context, id, { kind: "sourceChanged", patch: { fingerprint } });
   else transition(context, id, { kind: "oldObjectChanged", oldObject: { ...old, fingerprint } });

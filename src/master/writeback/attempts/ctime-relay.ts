@@ -2,18 +2,19 @@
  * Passes the records of local files' ctimes (lib/own-ctimes.ts) between the metastore and write-back tasks.
  *
  * Operations on two names of a file may run at once. On two workers, each would take the other's ctime for
- * an outside change. So all tasks that may change a file with hard links go to one worker. That worker also
- * still has the records of the results that an election has lost.
+ * an outside change. So all tasks that may change a file with hard links go to one worker.
+ *
+ * If an election has lost a result, its worker still has the record, and so gets the retry.
  */
 import { batchesOf } from "../../../lib/collections/batches.ts";
 import type { WorkerId } from "../../../lib/ids.ts";
-import { type CtimeRecord, emptyRecord } from "../../../lib/own-ctimes.ts";
+import type { CtimeRecord } from "../../../lib/own-ctimes.ts";
 import { anyLayer } from "../../../lib/ufs-capabilities.ts";
 import {
   actionsOf,
   basesOf,
+  keepingOpsOf,
   localFilesOf,
-  removalsOf,
 } from "../../../rpc/protocol/worker/local-files.ts";
 import type { TaskResult } from "../../../rpc/protocol/worker/task-results.ts";
 import type { UfsAction } from "../../../rpc/protocol/worker/ufs-actions.ts";
@@ -43,14 +44,11 @@ export async function runWriteback(
   const isLocal = anyLayer(mountOf(reader, task.mount.id), (can) => can.hasCtimeFingerprint);
   if (!isLocal || clusterOf(reader)!.version < 18)
     return dispatcher.run(task, placement, leaderTerm.signal);
-  const firstRemovals = removalsOf(task)
-    .filter((each) => each.hasUnknownLinks)
-    .filter(({ file }) => ctimeRecordOf(reader, file)?.firstRemoval === undefined)
-    .map(({ file, op }) => ({ ...emptyRecord(file), firstRemoval: op }));
-  if (firstRemovals.length > 0) await store(options, firstRemovals);
   const ctimes = recordsFor(options, task);
   const isPinned = !isUnpinned && (ctimes.length > 0 || actionsOf(task).some(mayChangeLinks));
   const only = isPinned ? workerForLinks(options, task) : undefined;
+  const former = isUnpinned ? undefined : dispatcher.formerWorkerOf(earlierOpsOf(task));
+  const prefer = former !== undefined && { prefer: [former] };
   // While the task waits for a slot, another may change its file, and the worker may then be restarted.
   const refresh: Placement["refresh"] = ({ taskId }) => ({
     ...task,
@@ -59,7 +57,7 @@ export async function runWriteback(
   });
   const result = await dispatcher.run(
     { ...task, ctimes },
-    { ...placement, refresh, ...(only !== undefined && { only, prefer: [] }) },
+    { ...placement, refresh, ...prefer, ...(only !== undefined && { only, prefer: [] }) },
     leaderTerm.signal,
   );
   if ("ctimes" in result && result.ctimes !== undefined) await store(options, result.ctimes);
@@ -71,21 +69,14 @@ async function store({ propose, leaderTerm }: Options, all: readonly CtimeRecord
     await propose([{ kind: "recordCtimes", records }], leaderTerm.signal);
 }
 
-/**
- * Returns the stored records of a task's files. Only a file's first removal may count on its other links.
- *
- * A worker moves the name `a` to a hidden path, and crashes before it reports that. Another program rewrites
- * the file. The delete of `b` then comes before the retry, and sees a second link that seems to keep the new
- * bytes. But that is the hidden one.
- */
+/** Returns the operations whose earlier attempt may have changed a ctime that the task compares. */
+function earlierOpsOf(task: WritebackTask): number[] {
+  const bases = actionsOf(task).flatMap(basesOf);
+  return [...keepingOpsOf(task), ...bases.flatMap((base) => base?.updateOp ?? [])];
+}
+
 function recordsFor({ reader }: Options, task: WritebackTask): CtimeRecord[] {
-  const removals = Map.groupBy(removalsOf(task), ({ file }) => file);
-  return localFilesOf(task).flatMap((file) => {
-    const record = ctimeRecordOf(reader, file);
-    if (record?.firstRemoval === undefined) return record ?? [];
-    const isLater = removals.get(file)?.some(({ op }) => op !== record.firstRemoval) === true;
-    return isLater ? { ...record, hasLostName: true } : record;
-  });
+  return localFilesOf(task).flatMap((file) => ctimeRecordOf(reader, file) ?? []);
 }
 
 function mayChangeLinks(action: UfsAction): boolean {

@@ -154,6 +154,11 @@ export const heartbeat = struct({
   jobResources: appended(resourceOffer),
   /** Absent unless the cluster has shares of the cache. */
   cacheShares: fieldSince(18, list(shareReport)),
+  /**
+   * For a while after an election: the latest operations on local files that earlier leaders gave to this
+   * worker. If a result was lost, only this worker can explain the file's ctime.
+   */
+  formerOps: fieldSince(18, list(unsigned<WritebackOpId>())),
 });
 
 /** The fields that name a rate limit. */

@@ -1,4 +1,5 @@
 /** Finds the local files that a write-back task concerns, for the records of their ctimes. */
+import type { WritebackOpId } from "../../../lib/ids.ts";
 import { localVersionOf } from "../../../lib/own-ctimes.ts";
 import type { BaseVersion } from "../conflicts.ts";
 import type { UfsAction } from "./ufs-actions.ts";
@@ -9,13 +10,18 @@ interface Actions {
 }
 
 interface Operation {
-  readonly op: number;
+  readonly op: WritebackOpId;
   readonly action: UfsAction;
 }
 
-interface RemovedBase {
-  readonly op: number;
-  readonly base?: BaseVersion | undefined;
+/** Returns the operations of a task that may leave a local file with a new ctime and a name. */
+export function keepingOpsOf(
+  task: Operation & { readonly others?: readonly Operation[] | undefined },
+): WritebackOpId[] {
+  return [task, ...(task.others ?? [])]
+    .filter(({ action }) => action.kind !== "delete" && action.kind !== "deleteFiles")
+    .filter(({ action }) => localFilesOf({ action }).length > 0)
+    .map(({ op }) => op);
 }
 
 export function actionsOf({ action, others = [] }: Actions): UfsAction[] {
@@ -27,25 +33,6 @@ export function basesOf(action: UfsAction): (BaseVersion | undefined)[] {
   if (action.kind === "deleteFiles") return action.files.map(({ base }) => base);
   if (action.kind === "rename") return [action.base, action.targetBase];
   return ["base" in action ? action.base : undefined];
-}
-
-/** Returns the names of local files that a task removes or gives to another file, with their operations. */
-export function removalsOf(
-  task: Operation & { readonly others?: readonly Operation[] | undefined },
-) {
-  return [task, ...(task.others ?? [])].flatMap(removedBases).flatMap(({ op, base }) => {
-    const file = localVersionOf(base?.object?.fingerprint)?.file;
-    return file === undefined ? [] : { op, file, hasUnknownLinks: base!.hasUnknownLinks === true };
-  });
-}
-
-function removedBases({ op, action }: Operation): readonly RemovedBase[] {
-  if (action.kind === "deleteFiles") return action.files;
-  if (action.kind === "delete") return [{ op, base: action.base }];
-  if (action.kind === "rename") return [{ op, base: action.targetBase }];
-  if (action.kind !== "persist") return [];
-  const { base, layout, retainAt } = action;
-  return retainAt === undefined && base?.inode === layout.status.inode ? [] : [{ op, base }];
 }
 
 /** Returns the `CtimeRecord.file` of each. */

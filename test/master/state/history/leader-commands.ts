@@ -248,8 +248,10 @@ export const leaderMakers: Makers<Exclude<Command["kind"], ClientCommand["kind"]
   },
   recordCtimes: (present) => {
     const [file, fromNs] = [present.id(present.inodes(() => true)), present.machine.index];
-    const spans = [{ version: "0-0", fromNs: String(fromNs), toNs: String(fromNs + 50) }];
-    const news = { spans, outsideNs: undefined, hasLostName: true, isGone: fromNs % 5 === 0 };
+    const spans = [
+      { version: "0-0", fromNs: String(fromNs), toNs: String(fromNs + 50), device: "1-1" },
+    ];
+    const news = { spans, isGone: fromNs % 5 === 0 };
     return { kind: "recordCtimes", records: [{ file: `${file}-0`, ...news }] };
   },
   markPrefixes: (present) => ({

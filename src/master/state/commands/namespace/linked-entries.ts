@@ -54,6 +54,7 @@ export function addAlias(context: Context, file: Inode, { link, entry }: Sightin
     rights: pickRights(entry),
     inode: file.id,
     copyOf: file.persistedVersion,
+    hasLatestCtime: true,
   });
   noteLinkCount(context, file.id, entry);
 }

@@ -417,6 +417,9 @@ function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
   // content; the update records the new fingerprint when it completes.
   const isChanging = inode.attributesOp !== undefined;
   if (isChanging && mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: true })) return;
+  const isNewContent = !mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: false });
+  const tracksLinks = context.clusterVersion >= 18;
+  if (tracksLinks && !isNewContent && isBeingLinked(context.state, inode, entry)) return;
   const link = primaryLinkOf(context.state, inode.id)!;
   const base = baseOf(context.state, link).rights;
   const stored = storedRightsOf(entry, base);
@@ -426,17 +429,13 @@ function refresh(context: Context, inode: Inode, entry: UfsEntry): void {
     (base !== undefined &&
       areSameRights(base, stored) &&
       isSameHostFile(source.fingerprint, fingerprint));
-  const isNewContent = !mayBeSameObject(source.fingerprint, fingerprint, { hasNewTime: false });
   if (!keepsRights && inode.attributesPending !== true) adoptRights(context, inode.id, stored);
   else if (isNewContent)
     patchInode(context, inode.id, { mode: inode.mode & ((stored?.mode ?? 0) | 0o1777) });
   adoptBase(context, link, entry, { inode: inode.id, rights: stored ?? base });
-  const mayBeOwnChange =
-    context.clusterVersion >= 18 ? isBeingLinked(context.state, inode, entry) : inode.nlink > 1;
-  if (mayBeOwnChange && !isNewContent) {
+  if (!tracksLinks && inode.nlink > 1 && !isNewContent) {
     // Weir's own link has changed the ctime, so just record the new fingerprint.
     transition(context, inode.id, { kind: "sourceChanged", patch: { fingerprint } });
-    updateAliases(context, inode.id);
     return;
   }
   assert(inode.extentCount === 0, "a UFS listing replaces unpersisted data");

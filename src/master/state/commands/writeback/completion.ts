@@ -136,7 +136,8 @@ function finish(context: Context, op: WritebackOp, result: Result): void {
   if (op.action.kind === "persist" || op.action.kind === "rename")
     releaseName(context, targetNameOf(op));
   settle(context, op, { ...done, actedOn: done.stored && object?.fingerprint });
-  if (aliased !== undefined) recordLinkChange(context, aliased.id, result.fingerprint);
+  if (aliased !== undefined && result.fingerprint !== undefined)
+    recordLinkChange(context, aliased.id, result.fingerprint);
   for (const id of linked) updateAliases(context, id);
   const hasRun = op.action.kind === "rename" ? !done.skipped : done.fingerprint !== undefined;
   settleAge(context, op, { isStored: hasRun && done.error === undefined });

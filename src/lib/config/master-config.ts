@@ -81,7 +81,7 @@ export const masterSchema = z.strictObject({
    */
   serveStaleMetadata: z.boolean().default(false),
   /**
-   * Maximum wait for the UFS in the check before a change, and for readers with
+   * Maximum wait for the UFS before a change that keeps no content, and for all calls with
    * `serveStaleMetadata`.
    */
   syncWaitMs: measure(duration, 0, 3_600_000).prefault("5s"),

@@ -24,11 +24,13 @@ export interface AttributeChange extends RightsPatch {
 /** The checks for changes made outside Weir that a command can ask for (write-checks.ts). */
 export interface UfsChecks {
   name(link: Link): void;
+  /** Like `name`, for a change that keeps the bytes which the UFS has there. It waits out a slow UFS. */
+  content(link: Link): void;
   /** Like `name`, unless Weir has compared the name with the UFS within the sync interval. */
   expiredName(link: Link): void;
   file(inode: InodeId): void;
   directory(inode: InodeId | undefined): void;
-  /** Like `file`, unless the file has just been checked when it was opened. */
+  /** Like `content` for the name of a file, unless that has just been checked when it was opened. */
   append(inode: InodeId): void;
 }
 

@@ -203,8 +203,9 @@ const clientTable: Table<ClientCommand["kind"]> = {
       // The name that an unnamed file will get is checked by `observeNames`.
       if ((command.reserved ?? command.unnamed) !== undefined) return;
       const exists = edgeOf(reader, command.parent, command.name) !== undefined;
-      if (exists ? !command.exclusive : command.keepsContent === true) check.name(command);
-      else check.expiredName(command);
+      if (exists ? command.exclusive : command.keepsContent !== true) check.expiredName(command);
+      else if (command.keepsContent === true) check.content(command);
+      else check.name(command);
     },
     updatesLeases: leaseCreated,
   }),

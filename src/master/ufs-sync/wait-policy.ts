@@ -98,6 +98,10 @@ export class WaitPolicy {
     this.#options = options;
   }
 
+  get servesStale(): boolean {
+    return this.#options.servesStale === true;
+  }
+
   /** Whether a UFS holds up a reader, or has just done so. Its client then keeps waiting. */
   get delaysReaders(): boolean {
     const nowMs = this.#options.clock.monotonicMs();
@@ -132,9 +136,8 @@ export class WaitPolicy {
     work: () => Promise<T>,
     signal: AbortSignal,
   ): Promise<T | undefined> {
-    const { clock, logger, servesStale } = this.#options;
-    if (servesStale === true || refresh.mayBeStale === true)
-      return this.attempt(refresh, work, signal);
+    const { clock, logger } = this.#options;
+    if (this.servesStale || refresh.mayBeStale === true) return this.attempt(refresh, work, signal);
     const { mountId, refreshes, isRemote, survivesOutage = false } = refresh;
     if (survivesOutage && clock.monotonicMs() < (this.#downUntilMs.get(refreshes) ?? 0))
       return undefined;

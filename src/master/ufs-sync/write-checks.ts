@@ -3,12 +3,14 @@
  * the latest content. Changes that keep no content, such as an exclusive create or a rename, trust
  * what Weir has learned within the sync interval.
  *
- * This is best effort. If the UFS or all workers are unavailable, the change goes ahead. Write-back
- * still does not overwrite an outside change, because it uses conditional writes.
+ * A change that keeps content waits for a slow or unreachable UFS as a reader does (wait-policy.ts). Any
+ * other goes ahead after `syncWaitMs`, and all do if the UFS refuses the lookup. Write-back still does not
+ * overwrite an outside change, because it uses conditional writes.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
-import type { InodeId } from "../../lib/ids.ts";
+import { hasCode } from "../../lib/errors.ts";
+import type { InodeId, MountId } from "../../lib/ids.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { changesRights } from "../../rpc/inode-rules/rights.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
@@ -46,6 +48,8 @@ interface NameToCheck extends Link {
    * Keep the entry even if it was deleted from the UFS, so that writes to the open file survive.
    */
   readonly keepsMissing?: boolean;
+  /** The change is an append or may be a partial overwrite. */
+  readonly keepsContent?: boolean;
 }
 
 /**
@@ -63,9 +67,10 @@ interface WriteChecksOptions {
   readonly waits: WaitPolicy;
   readonly reconciler: Reconciler;
   readonly clock: Clock;
+  readonly isRemote: (mountId: MountId) => boolean;
 }
 
-/** The methods that take a `signal` reject only if it aborts. */
+/** The methods that take a `signal` reject if it aborts, or if content depends on a missing local disk. */
 export class WriteChecks {
   readonly #options: WriteChecksOptions;
   /** Monotonic time of each file's last check at open. */
@@ -81,12 +86,13 @@ export class WriteChecks {
     const { reader, clock } = this.#options;
     const check: UfsChecks = {
       name: (link) => this.#addName(names, link),
+      content: (link) => this.#addName(names, link, { keepsContent: true }),
       expiredName: (link) => this.#addName(names, link, { trustsFresh: true }),
       file: (inode) => this.#addFile(names, inode),
       directory: (inode) => this.#addDirectory(names, inode),
       append: (inode) => {
         const ageMs = clock.monotonicMs() - (this.#openedMs.get(inode) ?? -Infinity);
-        if (ageMs >= openIsRecentMs) this.#addFile(names, inode);
+        if (ageMs >= openIsRecentMs) this.#addFile(names, inode, { keepsContent: true });
       },
     };
     for (const command of commands) {
@@ -107,7 +113,7 @@ export class WriteChecks {
    */
   async checkNew(link: Link, signal: AbortSignal): Promise<void> {
     const names: NameToCheck[] = [];
-    this.#addName(names, link);
+    this.#addName(names, link, { keepsContent: true });
     for (const name of names) await this.checkName(name, signal);
   }
 
@@ -118,22 +124,37 @@ export class WriteChecks {
   async checkOpened(inode: InodeId, signal: AbortSignal): Promise<boolean> {
     const { reader, clock } = this.#options;
     const links = linksOf(reader, inode);
-    await Promise.all(links.slice(0, maxCheckedLinks).map((link) => this.checkName(link, signal)));
+    const check = (link: Link) => this.checkName({ ...link, keepsContent: true }, signal);
+    await Promise.all(links.slice(0, maxCheckedLinks).map(check));
     this.#openedMs.set(inode, clock.monotonicMs());
     return linksOf(reader, inode).length >= Math.max(1, links.length);
   }
 
-  /** Syncs a name, unless its directory is being renamed or the UFS does not respond. */
-  async checkName({ keepsMissing, ...link }: NameToCheck, signal: AbortSignal): Promise<void> {
-    const { reader, cached, waits, reconciler } = this.#options;
+  /** Syncs a name, unless its directory is being renamed. */
+  async checkName(
+    { keepsMissing, keepsContent, ...link }: NameToCheck,
+    signal: AbortSignal,
+  ): Promise<void> {
+    const { reader, cached, waits, reconciler, isRemote } = this.#options;
     const mountId = inodeOf(reader, link.parent)?.mountId;
     if (mountId === undefined || mountOf(reader, mountId)?.readOnly !== false) return;
     if (cached.isMoving(link.parent)) return;
-    await waits.attempt(
-      { mountId },
-      (limit) => reconciler.syncName(link, { keepsMissing }, limit),
-      signal,
-    );
+    const sync = (limit: AbortSignal) => reconciler.syncName(link, { keepsMissing }, limit);
+    if (keepsContent !== true || waits.servesStale) {
+      await waits.attempt({ mountId }, sync, signal);
+      return;
+    }
+    const refreshes = `directory ${link.parent}`;
+    try {
+      await waits.refresh(
+        { mountId, refreshes, isRemote: () => isRemote(mountId) },
+        () => sync(signal),
+        signal,
+      );
+    } catch (thrown) {
+      // Credentials may allow writing a name, but not reading it.
+      if (signal.aborted || hasCode(thrown, "Unavailable", "NotLeader")) throw thrown;
+    }
   }
 
   /** Adds a check of a directory's own rights, which decide who may change or move it. */
@@ -145,14 +166,22 @@ export class WriteChecks {
     if (existsInUfs(directory)) names.push({ parent: directory.id, name: "" });
   }
 
-  #addFile(names: NameToCheck[], inode: InodeId): void {
+  #addFile(
+    names: NameToCheck[],
+    inode: InodeId,
+    how: Pick<NameToCheck, "keepsContent"> = {},
+  ): void {
     const { reader } = this.#options;
     const link = nameOfCleanFile(reader, inode);
     if (link !== undefined)
-      names.push({ ...link, keepsMissing: inodeOf(reader, inode)?.nlink === 1 });
+      names.push({ ...link, ...how, keepsMissing: inodeOf(reader, inode)?.nlink === 1 });
   }
 
-  #addName(names: NameToCheck[], { parent, name }: Link, { trustsFresh = false } = {}): void {
+  #addName(
+    names: NameToCheck[],
+    { parent, name }: Link,
+    { trustsFresh = false, keepsContent = false } = {},
+  ): void {
     const { reader, cached } = this.#options;
     const directory = inodeOf(reader, parent);
     if (directory?.kind !== "directory") return;
@@ -168,6 +197,6 @@ export class WriteChecks {
       edge === undefined
         ? !isOwn && directory.loaded && reader.get(tombstoneKey(parent, name)) === undefined
         : nameOfCleanFile(reader, edge.child) !== undefined;
-    if (isNeeded) names.push({ parent, name });
+    if (isNeeded) names.push({ parent, name, ...(keepsContent && { keepsContent }) });
   }
 }

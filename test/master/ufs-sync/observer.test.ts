@@ -521,6 +521,24 @@ describe("UfsObserver", () => {
       assert.equal(fixture.machine.inode(rootInodeId).mode & 0o777, 0o700);
     });
 
+    it("makes the check before an append wait through an outage", async () => {
+      let isAnswered = false;
+      const link = { parent: rootInodeId, name: "log" };
+      const check = observer.writeChecks.checkNew(link, never).then(() => (isAnswered = true));
+      await eventually("the store to be asked", () => answers.length > 0);
+      fixture.clock.advance(9000);
+      await answer("DeadlineExceeded");
+      await eventually("a retry", () => (fixture.clock.advance(1000), answers.length > 0));
+      assert(!isAnswered);
+      await Promise.all([check, answer()]);
+    });
+
+    it("lets an append go ahead if the UFS refuses the check", async () => {
+      const link = { parent: rootInodeId, name: "log" };
+      await Promise.all([observer.writeChecks.checkNew(link, never), answer("PermissionDenied")]);
+      assert.equal(answers.length, 0);
+    });
+
     it("goes on while the UFS is down, and waits again when it is back", async () => {
       await Promise.all([lookUp(), answer("DeadlineExceeded")]);
       await lookUp();

@@ -7,10 +7,11 @@ import { WeirError } from "../lib/errors.ts";
 import { capabilitiesOf } from "../lib/ufs-capabilities.ts";
 import type { OperationControl, UnderFileSystem } from "./types.ts";
 import type { UfsStat } from "./entries.ts";
+import { ownChanges } from "./local/own-changes.ts";
 import { parseUnionFingerprint } from "./union/fingerprints.ts";
 import type { Relocation } from "./union/relocate.ts";
 import { UnionFileSystem } from "./union/union.ts";
-import { isSameUfsVersion } from "./union/whiteouts.ts";
+import { isSameUfsVersion, mayHideWrite } from "./union/whiteouts.ts";
 
 /** A file's fingerprint as Weir recorded it, and its current one. */
 interface Fingerprints {
@@ -35,7 +36,9 @@ export interface Layering {
   statShortcut(path: string): Promise<UfsStat | undefined>;
   /** Returns whether Weir's own copy of the version `known` has made the file. Changes nothing. */
   wasKnownAs(path: string, fingerprints: Fingerprints): Promise<boolean>;
-  /** Like `wasKnownAs`, but also accepts the file itself, and completes an interrupted move. */
+  /** Returns false if a ctime that no record explains lies between the version `known` and the file `now`. */
+  isUntouched(path: string, known: string, now: UfsStat): Promise<boolean>;
+  /** Like `wasKnownAs`, but ignores ctimes, accepts the file itself, and completes an interrupted move. */
   isSameVersion(
     path: string,
     fingerprints: Fingerprints,
@@ -65,6 +68,7 @@ function oneLayer(ufs: UnderFileSystem): Layering {
     statShortcut: () => Promise.resolve(undefined),
     wasKnownAs: async (path, { known, now }) =>
       (await ufs.previousFingerprints?.(path, now))?.includes(known) === true,
+    isUntouched: (_, known, now) => ownChanges.explains(known, now),
     isSameVersion: (path, fingerprints) => isSameUfsVersion(ufs, path, fingerprints),
     fingerprintAfterRename: (_, { now }) => Promise.resolve(now),
     relocate: (path) => {
@@ -87,8 +91,13 @@ function severalLayers(union: UnionFileSystem): Layering {
     statToReplace: (path) => union.statToReplace(path),
     statInLayer: (path, fingerprint) => union.statInLayer(path, fingerprint),
     statShortcut: (path) => union.statInLayer(path),
-    wasKnownAs: async (path, { known, now }) =>
-      (await union.currentFingerprintOf(path, known)) === now,
+    wasKnownAs: async (path, { known, now }) => {
+      if ((await union.currentFingerprintOf(path, known)) !== now) return false;
+      if (!mayHideWrite(known, now)) return true;
+      const stat = await union.statInLayer(path, now);
+      return stat?.fingerprint === now && union.isUntouched(path, known, stat);
+    },
+    isUntouched: (path, known, now) => union.isUntouched(path, known, now),
     isSameVersion: async (path, fingerprints, control) =>
       (await isSameUfsVersion(union, path, fingerprints)) ||
       union.isCopy(path, fingerprints, control),

@@ -9,8 +9,11 @@ import { xattrNames } from "../reads/listings.ts";
 import { sourceOf } from "../state/core/file-states.ts";
 import type { Inode } from "../state/core/model.ts";
 import type { WritebackOp } from "../state/core/records/writeback.ts";
+import { conflictOf, nameOf, siblingPath } from "../state/conflicts/conflicts.ts";
+import { persistOpOf } from "../state/core/op-queries.ts";
 import { inodeOf, primaryLinkOf, xattrOf } from "../state/core/queries.ts";
-import { baseOf, sourceNameOf } from "../state/writeback/base-versions.ts";
+import { ufsPathOfLink } from "../state/mounts/ufs-paths.ts";
+import { baseOf, sourceNameOf, targetPathOf } from "../state/writeback/base-versions.ts";
 import {
   aliasedFileOf,
   isAliasBase,
@@ -44,6 +47,10 @@ export async function completeWorkOf(
   const linkTo = primaryObjectOf(reader, op);
   if (linkTo && (action.kind === "persist" || action.kind === "delete") && action.base)
     action = { ...action, base: { ...action.base, linkTo } };
+  if ("base" in action && action.base)
+    action = { ...action, base: withPrimary(reader, op, action.base) };
+  if (action.kind === "rename" && action.targetBase)
+    action = { ...action, targetBase: withPrimary(reader, op, action.targetBase) };
   const now = inode && inodeOf(reader, inode.id);
   return { ...work, action: now && !op.hides ? withXattrs(reader, action, now, names) : action };
 }
@@ -60,6 +67,29 @@ function primaryObjectOf(reader: PointReader, op: WritebackOp): BaseVersion["lin
   const fingerprint = sourceOf(file)?.fingerprint;
   if (fingerprint === undefined || file!.persistedVersion < action.version) return undefined;
   return { path: action.reads, ...versionOf(reader, file!, fingerprint) };
+}
+
+/** Tells a worker where to look for the primary link, before it counts on that to keep an alias's bytes. */
+function withPrimary(reader: PointReader, op: WritebackOp, base: BaseVersion): BaseVersion {
+  if ((base.copyOf ?? base.linked) === undefined) return base;
+  const { action, formerPaths = [] } = op;
+  const file = base.inode && inodeOf(reader, base.inode);
+  const link = file && primaryLinkOf(reader, file.id);
+  const path = link && ufsPathOfLink(reader, link);
+  const original = link && conflictOf(reader, link)?.path;
+  // The UFS lags behind the namespace, and after a conflict the old file keeps the original name.
+  const upload = file && persistOpOf(reader, file);
+  const paths = [
+    ...formerPaths,
+    action.kind === "rename" ? action.from : action.kind === "persist" ? action.reads : undefined,
+    path,
+    upload && targetPathOf(upload),
+    path && original && siblingPath(path, nameOf(original)),
+  ].filter((each) => each !== undefined);
+  const fingerprint = file && objectFingerprintOf(file);
+  const version = file && fingerprint ? versionOf(reader, file, fingerprint) : undefined;
+  const primary = { paths: [...new Set(paths)], fingerprint: base.linked, ...version };
+  return { ...base, primary };
 }
 
 /** Adds the checksum that the base version of the file's primary link has for this fingerprint. */

@@ -89,6 +89,14 @@ export const baseVersion = struct({
   hasLatestCtime: fieldSince(18, boolean),
   /** The attribute update of this local file that a worker was given, if its result is still unknown. */
   updateOp: fieldSince(18, unsigned()),
+  /**
+   * Only in a task, for a name that may share its local file with a primary link: the paths that this link
+   * may have in the UFS by now, and the version that Weir has last seen or written through it.
+   */
+  primary: fieldSince(
+    18,
+    struct({ paths: list(name), fingerprint: optional(text), checksum: appended(unsigned()) }),
+  ),
 });
 export type BaseVersion = Infer<typeof baseVersion>;
 

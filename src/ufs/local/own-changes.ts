@@ -21,6 +21,7 @@ import type { UfsStat } from "../entries.ts";
 import type { CtimeCondition } from "../types.ts";
 import { type Anchor, temporaryName } from "./anchor.ts";
 import {
+  contentPart,
   findEntry,
   fingerprintOf,
   type Found,
@@ -136,6 +137,18 @@ class OwnChanges {
     const { ctimeNs } = localVersionOf(now.fingerprint)!;
     const device = await this.#deviceOf(now.device);
     return isOwnCtime(this.#entries.get(before.file)?.record, before, { ctimeNs, device });
+  }
+
+  /** Returns a file's fingerprint with the earliest ctime from which Weir's changes alone have led to its own. */
+  async rewind({ fingerprint, device }: Pick<UfsStat, "fingerprint" | "device">): Promise<string> {
+    const version = localVersionOf(fingerprint);
+    const record = version && this.#entries.get(version.file)?.record;
+    if (version === undefined || record === undefined) return fingerprint;
+    const now = { ctimeNs: version.ctimeNs, device: await this.#deviceOf(device) };
+    const earliest = record.spans
+      .map(({ fromNs }) => BigInt(fromNs))
+      .find((ctimeNs) => ctimeNs < now.ctimeNs && isOwnCtime(record, { ...version, ctimeNs }, now));
+    return earliest === undefined ? fingerprint : `${contentPart(fingerprint)}-${earliest}`;
   }
 
   /** Returns whether a file that is expected to be the version `known` meets a `CtimeCondition`. */

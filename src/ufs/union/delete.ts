@@ -1,8 +1,7 @@
 /** Deletes files and empty directories from the layers of a union. See invariant 2 in union.ts. */
-import { ownChanges } from "../local/own-changes.ts";
 import { cannot } from "../paths.ts";
 import type { FileDeleteResult, OperationControl, Removal, UnderFileSystem } from "../types.ts";
-import { unionFingerprint, type UnionLayer } from "./fingerprints.ts";
+import type { UnionLayer } from "./fingerprints.ts";
 import { type VisibleEntry, isRewritten, UnionLayers } from "./layers.ts";
 import { dropMarksIn, dropProvenance, dropReplacedVersions } from "./whiteouts.ts";
 import { controlOf } from "./control.ts";
@@ -35,7 +34,9 @@ export class UnionDeletes {
     if (fingerprint !== undefined) {
       await layers.repairProvenance(path, found.layer, found.stat, control);
       const isKnown = await layers.isKnownAs(path, fingerprint, found.layer, found.stat);
-      const isTouched = await mayHideRewrite(found, options);
+      const isTouched =
+        options.isExact === true &&
+        !(await layers.isUntouched(path, fingerprint, found.layer, found.stat));
       if (!isKnown || isTouched || (await isRewritten(found, path, options.isExpectedTime)))
         return { movedToUnlinkedPath: false, isChanged: true };
     }
@@ -118,10 +119,4 @@ export class UnionDeletes {
       await ufs.delete(path, { of: "emptyDirectory", ...control });
     }
   }
-}
-
-/** Returns whether a file in a local layer fails the removal's `CtimeCondition`. */
-async function mayHideRewrite({ layer, stat }: VisibleEntry, removal: FileRemoval) {
-  const now = { ...stat, fingerprint: unionFingerprint(layer, stat.fingerprint) };
-  return removal.isExact === true && !(await ownChanges.explains(removal.fingerprint!, now));
 }

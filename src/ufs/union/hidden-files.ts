@@ -21,6 +21,7 @@ import { unionFingerprint, type UnionLayer } from "./fingerprints.ts";
 import {
   dropProvenance,
   dropReplacedVersions,
+  isCopyOfLatest,
   isSameContent,
   putReplacedVersions,
   replacedVersions,
@@ -41,6 +42,7 @@ interface Layers {
   having(candidates: readonly UnionLayer[], path: string): Promise<UnionLayer[]>;
   hasWhiteout(path: string): Promise<boolean>;
   isKnownAs(path: string, version: string, layer: UnionLayer, stat: UfsStat): Promise<boolean>;
+  isUntouched(path: string, version: string, layer: UnionLayer, stat: UfsStat): Promise<boolean>;
 }
 
 /** The visible entry at a path, with the files and links that all layers have there. */
@@ -125,7 +127,8 @@ export class HiddenFiles {
       // First delete the marker that records where the file was copied from. Once the file is gone,
       // a retry would no longer look for that marker.
       await dropProvenance(layer.ufs, path, control);
-      await layer.ufs.delete(path, { of: "file", fingerprint: stat.fingerprint, ...control });
+      const { fingerprint } = stat;
+      await layer.ufs.delete(path, { of: "file", fingerprint, isExact: true, ...control });
     }
     if (having.length > 0) await dropReplacedVersions(layers.write.ufs, path, control);
   }
@@ -163,11 +166,15 @@ export class HiddenFiles {
     if (a.stat.kind !== b.stat.kind) return false;
     if (a.stat.kind === "symlink") return a.stat.target === b.stat.target;
     if (a.stat.kind !== "file" || a.stat.size !== b.stat.size) return false;
-    const isCopy = ({ path, layer, stat }: LayerEntry, original: LayerEntry) =>
-      this.#layers.isKnownAs(path, versionOf(original), layer, stat);
+    // `a` is about to be destroyed. If its ctime has changed since the copy, only the bytes can tell.
+    const isOriginal = () =>
+      isCopyOfLatest(b.layer.ufs, b.path, { former: versionOf(a), now: b.stat.fingerprint });
+    const asCopy = [a.path, versionOf(b), a.layer, a.stat] as const;
+    const isCopy = async () =>
+      (await this.#layers.isKnownAs(...asCopy)) && this.#layers.isUntouched(...asCopy);
     const read = ({ path, layer, stat: { size, fingerprint } }: LayerEntry) =>
       layer.ufs.read(path, { offset: 0, length: size, fingerprint, signal });
-    if ((await isCopy(b, a)) || (await isCopy(a, b))) return true;
+    if ((await isOriginal()) || (await isCopy())) return true;
     return (await areSameBytes(read(a), read(b)).catch(undefinedOn("PermissionDenied"))) === true;
   }
 }

@@ -6,6 +6,7 @@ import { buffer } from "node:stream/consumers";
 import { hasCode, toWeirError, undefinedOn, WeirError } from "../../lib/errors.ts";
 import { isUnlinkedPath, markPrefix } from "../../lib/reserved-names.ts";
 import { areSameBytes, requireExpected, requireMetadata } from "../conditions.ts";
+import { ownChanges } from "../local/own-changes.ts";
 import { internalComponentsOf, prefixesOf, quoteUfsPath, splitPath } from "../paths.ts";
 import { withoutObjectAcl, rightsOf } from "../permissions.ts";
 import type {
@@ -24,6 +25,7 @@ import {
   isCopyOf,
   isSameContent,
   isSameUfsVersion,
+  isTouchedCopy,
   hasSameSizeAndMtime,
   fingerprintOfCopy,
   putWhiteout,
@@ -317,7 +319,7 @@ export class UnionLayers {
       );
     }
     const { size, fingerprint, mtime } = stat;
-    const content = source.ufs.read(path, { offset: 0, length: size, fingerprint });
+    const content = source.ufs.read(path, { offset: 0, length: size, fingerprint, isExact: true });
     const isCopiedTime = stat.isWriteTime ?? stat.isCopiedTime;
     const attributes = { ...rightsOf(stat), mtime, isCopiedTime };
     const properties = await propertiesIn(source, path);
@@ -332,7 +334,8 @@ export class UnionLayers {
     });
     const former = [
       ...(await previousFingerprints(source.ufs, path, fingerprint)),
-      unionFingerprint(source, fingerprint),
+      // A directory's rename has changed this ctime if it has already moved another link of the file.
+      unionFingerprint(source, await ownChanges.rewind(stat)),
     ];
     await putProvenance(target.ufs, path, { former, now }, control);
     if (hidden !== undefined) await this.hidden.forgetIfAlone(path, [source, target], control);
@@ -352,12 +355,17 @@ export class UnionLayers {
     return propertiesIn(found.layer, path).catch(ignoreUnreachable);
   }
 
-  /** Copies a file into the write layer and makes that copy visible. */
-  async copyUp(path: string, found: VisibleEntry, control: OperationControl): Promise<void> {
+  /** Copies a file into the write layer and makes that copy visible. Returns what `copy` does. */
+  async copyUp(
+    path: string,
+    found: VisibleEntry,
+    control: OperationControl,
+  ): Promise<string | undefined> {
     const { layer, stat } = found;
     await this.closeDirectories(found, this.write, control);
-    await this.copy(path, { source: layer, stat, target: this.write }, control);
+    const copy = await this.copy(path, { source: layer, stat, target: this.write }, control);
     await this.exposeWriteLayer(path, control);
+    return copy;
   }
 
   /**
@@ -402,6 +410,18 @@ export class UnionLayers {
     if (name === layer.name && (await isSameUfsVersion(layer.ufs, path, { known, now })))
       return true;
     return await isCopyOf(layer.ufs, path, { former: version, now });
+  }
+
+  /** Returns false if a ctime that no record explains lies between `version` and a layer's file. */
+  async isUntouched(
+    path: string,
+    version: string,
+    layer: UnionLayer,
+    stat: UfsStat,
+  ): Promise<boolean> {
+    const { layer: name, own } = parseUnionFingerprint(version);
+    if (name === layer.name) return ownChanges.explains(own, stat);
+    return !(await isTouchedCopy(layer.ufs, path, { former: version, now: stat }));
   }
 
   /**

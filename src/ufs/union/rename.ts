@@ -35,8 +35,8 @@ export class UnionRenames {
     const keepsSource = await isRewritten(found, from, options.isSourceTime);
     let own = found.stat.fingerprint;
     if (!isWriteLayers) {
-      await layers.copyUp(from, found, control);
-      own = (await write.ufs.stat(from))?.fingerprint ?? own;
+      const copy = await layers.copyUp(from, found, control);
+      own = copy ?? (await write.ufs.stat(from))?.fingerprint ?? own;
     }
     // Create the whiteout first, or the rename would expose other layers' entries.
     if (!keepsSource) await layers.hideOthers(from, control);

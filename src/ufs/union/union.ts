@@ -444,6 +444,15 @@ export class UnionFileSystem implements UnderFileSystem {
     return await this.#layers.isKnownAs(path, known, found.layer, found.stat);
   }
 
+  /** See `Layering.isUntouched`. */
+  isUntouched(path: string, known: string, now: UfsStat): Promise<boolean> {
+    const { layer, own: fingerprint } = parseUnionFingerprint(now.fingerprint);
+    return this.#layers.isUntouched(path, known, this.#layers.named(layer), {
+      ...now,
+      fingerprint,
+    });
+  }
+
   /** Moves or copies an object between layers: see relocate.ts. */
   relocate(path: string, options: Relocation): Promise<string> {
     this.#requireTarget(path, cannot(this, "move", path));

@@ -15,7 +15,8 @@
  */
 import { hasCode, undefinedOn } from "../../lib/errors.ts";
 import { markPrefix, whiteoutPrefix } from "../../lib/reserved-names.ts";
-import { contentPart, secondsOf } from "../local/stat.ts";
+import { ownChanges } from "../local/own-changes.ts";
+import { changeSecondsOf, contentPart, isTouchedSince, secondsOf } from "../local/stat.ts";
 import { splitPath, hashOf, joinPath } from "../paths.ts";
 import type { OperationControl, UfsAttributes, UnderFileSystem } from "../types.ts";
 import type { UfsStat } from "../entries.ts";
@@ -129,6 +130,39 @@ export async function isCopyOf(
   { former, now }: { former: string; now: string },
 ): Promise<boolean> {
   return (await previousFingerprints(ufs, path, now)).some((each) => isSameContent(each, former));
+}
+
+/** Returns whether two fingerprints are of different files, of which a local one may have been rewritten. */
+export function mayHideWrite(original: string, copy: string): boolean {
+  return (
+    !isSameContent(original, copy) &&
+    (changeSecondsOf(original) ?? changeSecondsOf(copy)) !== undefined
+  );
+}
+
+/**
+ * Returns whether the file at `path` is a copy of version `former` for which only the sizes and mtimes vouch.
+ * Either the original had a later ctime when it was copied, or the copy has one that no record explains.
+ */
+export async function isTouchedCopy(
+  ufs: UnderFileSystem,
+  path: string,
+  { former, now }: { former: string; now: UfsStat },
+): Promise<boolean> {
+  if (!mayHideWrite(former, now.fingerprint)) return false;
+  const found = await provenanceOf(ufs, path);
+  const copied = found?.former.findLast((each) => isSameContent(each, former));
+  if (copied === undefined) return false;
+  return isTouchedSince(former, copied) || !(await ownChanges.explains(found!.now, now));
+}
+
+/** Returns whether the file at `path` is a copy of `former`, which has not changed even its ctime since. */
+export async function isCopyOfLatest(
+  ufs: UnderFileSystem,
+  path: string,
+  { former, now }: { former: string; now: string },
+): Promise<boolean> {
+  return (await previousFingerprints(ufs, path, now)).includes(former);
 }
 
 /**

@@ -62,7 +62,7 @@ export class WorkerTasks {
    * Write-back results already delivered to the current leader, kept in case it resends the task.
    */
   readonly #answered = lru<number, TaskResult>(maxCachedResults);
-  /** The latest operations on existing local files. */
+  /** The latest operations on local files. */
   readonly #localOps = lru<WritebackOpId, true>(maxFormerOps);
   #former: { readonly ops: WritebackOpId[]; readonly untilMs: number } | undefined;
   readonly #clock: Clock;

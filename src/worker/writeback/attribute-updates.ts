@@ -103,7 +103,7 @@ export async function setAttributes(
     onWritten,
   };
   const hasMarker = (!capabilitiesOf(ufs).hasDirectories && seen.hasMarker) || undefined;
-  const known = knownOf(base, seen, { isRetimed: isRetried });
+  const known = knownOf(context, base, seen, { isRetimed: isRetried });
   const toReport = await keepingDoubt(context, known, seen);
   const changedTo = await ufs.setAttributes(path, { ...patch, mtime, hasMarker }, options);
   const fingerprint = changedTo && toReport(changedTo);

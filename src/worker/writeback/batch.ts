@@ -17,11 +17,12 @@ import {
 } from "../../rpc/protocol/worker/ufs-actions.ts";
 import type { NewFile, UnderFileSystem } from "../../ufs/types.ts";
 import type { Attempt } from "../mounts/attempt.ts";
-import type { FileSources } from "./actions.ts";
+import type { ActionOf, FileSources } from "./actions.ts";
 import { WritebackExecutor } from "./executor.ts";
 import { BaseChecks } from "./base-checks.ts";
 import { areSameRights, pickRights, type Rights } from "../../rpc/inode-rules/rights.ts";
 import { missingParents } from "./parents.ts";
+import { recordUpload } from "./upload-records.ts";
 
 const limit = { concurrency: batchConcurrency };
 
@@ -92,7 +93,7 @@ async function createNewFiles(
 ): Promise<Map<UfsAction, BatchOutcome>> {
   const created = new Map<UfsAction, BatchOutcome>();
   if (ufs.createFiles === undefined || !capabilitiesOf(ufs).usesSystemCalls) return created;
-  const files: (NewFile & { readonly action: UfsAction })[] = [];
+  const files: (NewFile & { readonly action: ActionOf<"persist"> })[] = [];
   let isReadable = true;
   const read = async (action: UfsAction) => {
     if (!isReadable || action.kind !== "persist" || action.base?.object !== undefined) return;
@@ -120,6 +121,7 @@ async function createNewFiles(
     }
     const checksum = attempt.reportsChecksums === true && { checksum: bufferChecksumOf(bytes) };
     const stored = { fingerprint, size: bytes.length, mtime: attributes.mtime, ...checksum };
+    recordUpload(ufs, action, stored);
     created.set(action, { fingerprint, stored, rights });
   }
   return created;

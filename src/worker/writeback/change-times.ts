@@ -13,6 +13,7 @@ import { hasCode } from "../../lib/errors.ts";
 import { hasGivenTime } from "../../rpc/inode-rules/object-versions.ts";
 import type { BaseVersion, ObjectVersion } from "../../rpc/protocol/conflicts.ts";
 import { haveSameInode } from "../../ufs/file-ids.ts";
+import { layeringOf } from "../../ufs/layering.ts";
 import { ownChanges } from "../../ufs/local/own-changes.ts";
 import {
   changeSecondsOf,
@@ -22,6 +23,7 @@ import {
 } from "../../ufs/local/stat.ts";
 import type { CtimeCondition, OperationControl, UnderFileSystem } from "../../ufs/types.ts";
 import type { UfsStat } from "../../ufs/entries.ts";
+import { recordedUploadOf } from "./upload-records.ts";
 
 type Seen = UfsStat & { readonly path: string };
 export type Known = Pick<ObjectVersion, "fingerprint" | "checksum">;
@@ -33,7 +35,7 @@ interface Reader {
 
 /** Returns whether nothing suggests that another program has written to `seen` since it was `known`. */
 async function isUnwritten({ ufs, attempt }: Reader, known: Known, seen: Seen): Promise<boolean> {
-  if (await ownChanges.explains(known.fingerprint, seen)) return true;
+  if (await layeringOf(ufs).isUntouched(seen.path, known.fingerprint, seen)) return true;
   if (known.checksum === undefined) return false;
   const { path, size: length, fingerprint } = seen;
   const whole = { offset: 0, length, fingerprint, isExact: true, signal: attempt.signal };
@@ -63,11 +65,13 @@ export async function provenFingerprint(reader: Reader, known: Known, seen: Seen
  * its mtime. The base version lists such an update if it was dropped, and its retry passes `isRetimed`.
  */
 export function knownOf(
+  { ufs }: Pick<Reader, "ufs">,
   base: BaseVersion | undefined,
   seen: Seen,
   { isRetimed = false } = {},
 ): Known | undefined {
-  if (base?.object === undefined) return undefined;
+  const uploaded = recordedUploadOf(ufs, base, seen);
+  if (uploaded !== undefined || base?.object === undefined) return uploaded;
   const { object, uploads } = base;
   const alike = uploads.filter(
     ({ size, mtime }) => size === seen.size && (isRetimed || hasGivenTime(mtime, seen)),
@@ -85,7 +89,7 @@ export function knownOf(
 
 /**
  * Returns whether the file is still the further hard link that `base` describes. Write-back changes it
- * through the primary link, so it may have any content. Moving or removing this name destroys none.
+ * through the primary link, so it may have any content. Moving this name destroys none.
  */
 export function isAliasOf(seen: Seen, base: BaseVersion | undefined): boolean {
   if (base === undefined || seen.hostFile === undefined) return false;
@@ -106,9 +110,36 @@ export async function mayHideRewrite(
   seen: Seen,
   base: BaseVersion | undefined,
 ): Promise<boolean> {
-  if (base?.hasLatestCtime !== true || isAliasOf(seen, base)) return false;
-  if (base.observed?.some((each) => each.fingerprint === seen.fingerprint) === true) return false;
-  return !(await isUnwritten(reader, knownOf(base, seen)!, seen));
+  if (base && isAliasOf(seen, base)) return !(await isAliasExpendable(reader, seen, base));
+  if (base?.observed?.some((each) => each.fingerprint === seen.fingerprint) === true) return false;
+  const known =
+    base?.hasLatestCtime === true
+      ? knownOf(reader, base, seen)
+      : recordedUploadOf(reader.ufs, base, seen);
+  return known !== undefined && !(await isUnwritten(reader, known, seen));
+}
+
+/**
+ * Returns whether an alias has bytes that Weir knows, or that its primary link keeps.
+ *
+ * Its link count proves nothing. Another program removes the primary link and writes through the alias. The
+ * other link that is left may be the hidden one of a deleted file, which is about to go.
+ */
+async function isAliasExpendable(reader: Reader, seen: Seen, base: BaseVersion): Promise<boolean> {
+  const { object, primary, observed = [] } = base;
+  const versions = [primary, object, ...observed].flatMap((each): Known[] => {
+    const { fingerprint = "", checksum } = each ?? {};
+    return contentPart(fingerprint) === contentPart(seen.fingerprint)
+      ? [{ fingerprint, checksum }]
+      : [];
+  });
+  for (const { fingerprint } of versions)
+    if (await ownChanges.explains(fingerprint, seen)) return true;
+  for (const path of primary?.paths ?? [])
+    if (path !== seen.path && (await reader.ufs.stat(path))?.hostFile === seen.hostFile)
+      return true;
+  const summed = versions.find(({ checksum }) => checksum !== undefined);
+  return summed !== undefined && isUnwritten(reader, summed, seen);
 }
 
 /**
@@ -125,7 +156,14 @@ export async function keepingDoubt(
   seen: Seen,
 ): Promise<(after: string) => string> {
   if (known === undefined || (await isUnwritten(reader, known, seen))) return (after) => after;
-  return (after) => withChangeTimeOf(known.fingerprint, after) ?? known.fingerprint;
+  return (after) => inDoubt(known.fingerprint, after);
+}
+
+/** Returns a fingerprint with an earlier ctime than `after`. A bucket's object has none to lend to its copy. */
+export function inDoubt(known: string, after: string): string {
+  if (changeSecondsOf(after) === undefined) return known;
+  const hasCtime = changeSecondsOf(known) !== undefined;
+  return hasCtime ? withChangeTimeOf(known, after)! : `${contentPart(after)}-0`;
 }
 
 /** Returns the `checksum` field for the result of a change that has kept the bytes of `known`. */

@@ -6,6 +6,7 @@ import { layeringOf } from "../../ufs/layering.ts";
 import type { Seen } from "./base-checks.ts";
 import {
   checksumField,
+  inDoubt,
   isAliasOf,
   keepingDoubt,
   knownOf,
@@ -111,7 +112,7 @@ async function keepingDoubts(
   { base, fingerprint }: ActionOf<"rename">,
   seen: Seen,
 ): Promise<(moved: Outcome) => Outcome> {
-  const known = knownOf(base, seen);
+  const known = knownOf(context, base, seen);
   const ofName = await keepingDoubt(context, known, seen);
   const ofCache =
     fingerprint === undefined || fingerprint === base?.object?.fingerprint
@@ -160,19 +161,24 @@ async function afterRename(
   // The directories were synced between the rename and this stat, which leaves time for a rewrite.
   const proven = isSame ? await provenFingerprint(context, moved, stat!) : moved.fingerprint;
   const layering = layeringOf(ufs);
-  const renamed = await layering.fingerprintAfterRename(to, { known, now });
+  let renamed = await layering.fingerprintAfterRename(to, { known, now });
   // A union may have copied the file to a local layer, where only the copy's ctime can be compared.
   const isCopy =
     renamed !== undefined &&
     changeSecondsOf(renamed) !== undefined &&
     layering.holderOf(renamed).ufs !== layering.holderOf(moved.fingerprint).ufs;
+  if (isCopy) {
+    const copy = stat?.fingerprint === renamed ? stat : await checks.statInSameLayer(to, renamed!);
+    if (!copy || !(await layering.isUntouched(to, moved.fingerprint, copy)))
+      renamed = inDoubt(moved.fingerprint, renamed!);
+  }
   // An alias may have any content, which must not pass for the version that it had.
   const stored = isAliasOf(moved, base)
     ? base?.object
     : versionOf({
         ...moved,
         ...(hasOtherRights && { writtenSec: undefined }),
-        ...(!isObserved && { fingerprint: isCopy ? renamed : proven }),
+        ...(!isObserved && { fingerprint: isCopy ? renamed! : proven }),
       });
   return {
     stored,

@@ -18,6 +18,7 @@ import { outsideRights, hasRightsInMetadata } from "./rights-checks.ts";
 import { pickRights, type Rights } from "../../rpc/inode-rules/rights.ts";
 import { conflictError, requireMetadata } from "../../ufs/conditions.ts";
 import { UploadChecksum } from "./upload-checksums.ts";
+import { recordUpload } from "./upload-records.ts";
 import { uploadOnce } from "./finished-uploads.ts";
 import {
   type ActionContext,
@@ -283,6 +284,7 @@ async function upload(
       return { fingerprint, ...written, ...checksumField({ checksum: sum }) };
     };
     const uploaded = await uploadOnce({ ufs, checks }, action, expected, write);
+    recordUpload(ufs, action, uploaded);
     const { fingerprint } = uploaded;
     const rights = await checks.storedRights({ path, kind: "file" }, wanted, fingerprint);
     const stored = { ...uploaded, size, mtime };

@@ -131,13 +131,13 @@ export function useLocalFiles(isUnion: boolean) {
     await fs.writeFile(host(name), theirs);
     await fs.utimes(host(name), atimeMs / 1000, mtimeMs / 1000);
   }
-  async function sync(name?: string) {
+  async function sync(name?: string, parent = t.world.top) {
     nowMs++;
     const signal = AbortSignal.any([]);
     const work =
       name === undefined
-        ? observer.syncDirectory(t.world.top, signal)
-        : observer.syncName(t.world.top, name, signal);
+        ? observer.syncDirectory(parent, signal)
+        : observer.syncName(parent, name, signal);
     let isOver = false;
     await Promise.all([work.finally(() => (isOver = true)), t.world.runUntil(() => isOver)]);
   }

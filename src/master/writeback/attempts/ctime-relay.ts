@@ -72,7 +72,11 @@ async function store({ propose, leaderTerm }: Options, all: readonly CtimeRecord
 /** Returns the operations whose earlier attempt may have changed a ctime that the task compares. */
 function earlierOpsOf(task: WritebackTask): number[] {
   const bases = actionsOf(task).flatMap(basesOf);
-  return [...keepingOpsOf(task), ...bases.flatMap((base) => base?.updateOp ?? [])];
+  const unconfirmed = bases.flatMap((base) => [
+    base?.updateOp,
+    ...(base?.uploads ?? []).map(({ op }) => op),
+  ]);
+  return [...keepingOpsOf(task), ...unconfirmed.filter((op) => op !== undefined)];
 }
 
 function recordsFor({ reader }: Options, task: WritebackTask): CtimeRecord[] {

@@ -20,7 +20,7 @@ export function keepingOpsOf(
 ): WritebackOpId[] {
   return [task, ...(task.others ?? [])]
     .filter(({ action }) => action.kind !== "delete" && action.kind !== "deleteFiles")
-    .filter(({ action }) => localFilesOf({ action }).length > 0)
+    .filter(({ action }) => action.kind === "persist" || localFilesOf({ action }).length > 0)
     .map(({ op }) => op);
 }
 

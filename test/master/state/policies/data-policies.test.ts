@@ -85,7 +85,8 @@ describe("migration policies", () => {
     const work = await workOf(context, machine.pending()[0]!, () => Promise.resolve(undefined));
     assert.ok(work?.action.kind === "migrate");
     const { size, mtime } = machine.at("/u/sub/deep");
-    const expected = { fingerprint: "hot:deep", size, mtime, writtenSec: undefined };
+    const unknown = { writtenSec: undefined, checksum: undefined };
+    const expected = { fingerprint: "hot:deep", size, mtime, ...unknown };
     assert.deepEqual(work.action.base?.object, expected);
   });
 

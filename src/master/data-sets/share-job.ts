@@ -26,6 +26,7 @@ import {
   isDataSet,
   originOf,
   seesGeneration,
+  withParts,
 } from "../state/core/data-sets.ts";
 import { inodeOf, mountOf, pathOf, treeOpOf, workersOf } from "../state/core/queries.ts";
 import { saturatingAdd, sumShares } from "../state/tree-ops/progress.ts";
@@ -207,11 +208,35 @@ function originRootOf(reader: ShareJobOptions["reader"], directory: InodeId, { f
   return generation === undefined ? directory : originOf(reader, generation).mount.root;
 }
 
+/** Returns at least the size of the files that a job selects in its data set. */
+function maxBytesOf(reader: ShareJobOptions["reader"], { follow }: ShareJob, range: IndexRange) {
+  const found = follow && generationWith(reader, range.from);
+  if (found === undefined) return range.bytes;
+  // Links may lead from the range to any other file, as in a model's snapshot directory.
+  const mayLeadOut = withParts(reader, found).parts!.some(({ upLinks }) => upLinks > 0);
+  return mayLeadOut ? found.generation.bytes : range.bytes;
+}
+
 function fitsInShare({ reader, shares }: ShareJobOptions, run: ShareJob, range: IndexRange) {
-  const share = shares?.of(originRootOf(reader, run.directory, range));
-  const zones = new Set(workersOf(reader).map(({ cacheZone }) => cacheZone)).size;
-  const bytes = range.bytes * (run.job.replicas ?? 1) * zones;
-  return share !== undefined && bytes <= shares!.freeBytesIn(share);
+  if (shares === undefined) return false;
+  const share = shares.of(originRootOf(reader, run.directory, range));
+  const workers = workersOf(reader);
+  const zones = new Set(workers.map(({ cacheZone }) => cacheZone)).size;
+  const bytes = maxBytesOf(reader, run, range) * (run.job.replicas ?? 1) * zones;
+  const freeBytes = shares.freeBytesIn(share);
+  if (bytes <= freeBytes) return true;
+  // A job that resumes finds its own files in the share. Above the data set, it also has other files.
+  const cached = (run.above === "" && treeOpOf(reader, run.id)?.cached) || [];
+  // A new leader may lack the workers' reports, and then the free space includes those files already.
+  const live = workers.filter(({ state }) => state === "live");
+  const wholeBytes = live.reduce((sum, { id }) => sum + shares.loadRoomOn(id, share), 0);
+  return (
+    bytes <=
+    Math.min(
+      wholeBytes,
+      cached.reduce((sum, each) => sum + each.bytes, freeBytes),
+    )
+  );
 }
 
 /** Returns the totals of a slice, or why the workers cannot process it. */

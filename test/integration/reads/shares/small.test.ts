@@ -1,4 +1,7 @@
 import assert from "node:assert/strict";
+import { mkdir, mkdtempDisposable, symlink, writeFile } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { WeirClient } from "../../../../src/client/client.ts";
 import { silentLogger as logger } from "../../../../src/lib/logger.ts";
 import { eventually } from "../../../support/eventually.ts";
@@ -61,6 +64,24 @@ describe("shares of a cache of 64 MiB", function () {
       await uses(path, (fitting * fileBytes) / MiB);
       await teams.admin.policies.clear(path);
     }
+  });
+
+  it("fail a load whose links lead to more of a data set than the maximum", async () => {
+    await using ufs = await mkdtempDisposable(join(tmpdir(), "weir-linked-"));
+    for (const name of ["blobs", "snapshot"]) await mkdir(join(ufs.path, name));
+    for (let i = 0; i < 24; i++) {
+      await writeFile(join(ufs.path, `blobs/${i}`), Buffer.alloc(MiB / 4, i));
+      await symlink(`../blobs/${i}`, join(ufs.path, `snapshot/${i}`));
+    }
+    const { admin } = teams;
+    await admin.mounts.add("/linked", `file://${ufs.path}`, { immutable: true });
+    await teams.share("/linked", { minBytes: 4 * MiB, maxBytes: 4 * MiB });
+    await eventually("the index", () => admin.stat("/linked/blobs/0").then(() => true));
+    const { done, failed, failures } = await teams.load("/linked/snapshot");
+    await admin.policies.clear("/linked");
+    await admin.mounts.remove("/linked");
+    assert.ok(done > 0 && done <= 16 && failed === 24 - done, `${done} files loaded`);
+    assert.equal(failures[0]!.code, "NoSpace");
   });
 
   it("need a unit, and warn only of the minimums that a setting concerns", async () => {

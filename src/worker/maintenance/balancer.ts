@@ -61,11 +61,12 @@ export class Balancer {
   /** Runs one round of demotions, followed by promotions. */
   async round(signal: AbortSignal): Promise<void> {
     const { blockStore, clock, knowsPins } = this.#options;
-    if (knowsPins?.() === false) return;
-    await this.#trimShares(signal);
+    // Trimming can wait, because a write evicts the bytes that it needs. It cannot free inodes itself.
+    const mayTrim = knowsPins?.() !== false;
+    if (mayTrim) await this.#trimShares(signal);
     for (const tier of blockStore.tiers) {
       for (const directory of tier.directories) await this.#freeInodes(tier, directory, signal);
-      await this.#trim(tier, signal);
+      if (mayTrim) await this.#trim(tier, signal);
     }
     for (const [blockFile, isAsked] of blockStore.uses.takePromotionCandidates()) {
       if (signal.aborted) return;

@@ -15,7 +15,7 @@
  * Invariant: a file stays queued until the masters have answered for it.
  */
 import { type BlockFileId, blockFileName } from "../../blocks/types.ts";
-import { sleep } from "../../lib/clock.ts";
+import { type Clock, sleep, systemClock } from "../../lib/clock.ts";
 import { batchesOf } from "../../lib/collections/batches.ts";
 import { type InodeId, isDataSetId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
@@ -49,6 +49,8 @@ export interface PinsOptions {
     signal: AbortSignal,
   ) => Promise<PinAnswer>;
   readonly logger: Logger;
+  /** Times the pauses of a sweep. */
+  readonly clock?: Clock;
 }
 
 export class Pins {
@@ -185,7 +187,8 @@ export class Pins {
 
   /** Finds the block files of the announced inodes, or all, by a scan of the local index. */
   async #checkAnnounced(signal: AbortSignal): Promise<void> {
-    const { index, space } = this.#options.blockStore;
+    const { blockStore, clock = systemClock } = this.#options;
+    const { index, space } = blockStore;
     const [isSweep, announced] = [this.#isSweepDue, this.#announced];
     [this.#isSweepDue, this.#announced] = [false, new Set()];
     const areDataSetsDue = (isSweep || this.#haveSharesMoved) && space.shares.any;
@@ -203,10 +206,17 @@ export class Pins {
         page.push(id);
         if (inodes.add(id.inode).size < pageSize) continue;
         inodes.clear();
+        const askedMs = clock.monotonicMs();
         await this.#check(page.splice(0), [], false, signal);
+        // The balancer waits for the first sweep. Without any pause, workers that restart together would
+        // flood the masters, so the pause follows their response time.
+        const pauseMs = Math.min(
+          pagePauseMs,
+          this.areKnown ? Infinity : clock.monotonicMs() - askedMs,
+        );
         // A sweep can take minutes, and reads cannot displace new files until their share is known.
         if (space.shares.any) await this.#checkChanged(signal);
-        if (!space.shares.isSortingAwaited) await sleep(pagePauseMs, signal);
+        if (!space.shares.isSortingAwaited) await sleep(pauseMs, signal, clock);
       }
       await this.#check(page, [], false, signal);
       if (isSweep) space.shares.endSorting();

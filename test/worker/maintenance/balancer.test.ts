@@ -104,7 +104,7 @@ describe("the tier balancer", () => {
     assert.equal(blockStore.space.evictions, 1);
   });
 
-  it("evicts nothing until a restarted worker knows its pins", async () => {
+  it("trims no tier until a restarted worker knows its pins", async () => {
     const inodes = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10];
     for (const inode of inodes) await cache(inode, MiB);
     let isKnown = false;

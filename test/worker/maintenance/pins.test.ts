@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { type Clock, systemClock } from "../../../src/lib/clock.ts";
 import { WeirError } from "../../../src/lib/errors.ts";
 import type { InodeId } from "../../../src/lib/ids.ts";
 import { silentLogger } from "../../../src/lib/logger.ts";
@@ -74,6 +75,28 @@ describe("pins", () => {
     announce([], { any: false });
     await pins.round(signal);
     assert.equal(pins.areKnown, true);
+  });
+
+  it("are swept as fast as the masters answer until they are known", async () => {
+    const { index } = blockStore;
+    const [one] = await Array.fromAsync(index.summaries());
+    index.summaries = async function* () {
+      for (let inode = 1; inode <= 1000; inode++) yield { ...one!, id: blockFileOf(inode) };
+    };
+    const [pauses, responseMs] = [[] as number[], [3, 900, 3, 3]];
+    let nowMs = 0;
+    const clock: Clock = {
+      ...systemClock,
+      monotonicMs: () => nowMs,
+      after: (delayMs, callback) => (pauses.push(delayMs), systemClock.after(0, callback)),
+    };
+    const ask = async () => ((nowMs += responseMs.shift()!), { pins: new Map() });
+    pins = new Pins({ blockStore, logger: silentLogger, clock, ask });
+    for (const left of [2, 0]) {
+      announce([], { hasGap: true });
+      await roundsUntil(() => responseMs.length === left);
+    }
+    assert.deepEqual(pauses, [3, 200, 200, 200]);
   });
 
   it("are asked for all files once after a gap, even if the masters fail at first", async () => {

@@ -25,8 +25,13 @@ describe("a tier's disk without free inodes [needs: root]", function () {
       writeFileSync(pathOf(`small/${i}`), "");
   };
   /** Writes as a client does, which retries while the worker frees space. */
-  const putWithRetries = async (inode: number) => {
-    const balancer = new Balancer({ ...store, clock: systemClock, logger: silentLogger });
+  const putWithRetries = async (inode: number, knowsPins = () => true) => {
+    const balancer = new Balancer({
+      ...store,
+      clock: systemClock,
+      logger: silentLogger,
+      knowsPins,
+    });
     for (let attempts = 1; ; attempts++) {
       try {
         await put(inode);
@@ -68,6 +73,15 @@ describe("a tier's disk without free inodes [needs: root]", function () {
       assert.ok(store.blockStore.count > 10, "most of the cache stays");
     });
   }
+
+  it("evicts for new files before a restarted worker knows its pins", async () => {
+    store = await openStore([tierOn("SSD", "small")]);
+    for (let inode = 1; inode <= 100; inode++) {
+      await putWithRetries(inode, () => false);
+      await store.blockStore.release(blockFileOf(inode)).catch(() => undefined);
+    }
+    assert.deepEqual([find(1), find(100)?.bytes], [undefined, 1000]);
+  });
 
   it("leaves new files to a slower tier", async () => {
     store = await openStore([tierOn("SSD", "small"), tierOn("HDD", "large")]);

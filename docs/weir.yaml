@@ -52,6 +52,7 @@ master:
   # takes longer than `syncWaitMs`. By default they wait for the UFS.
   serveStaleMetadata: false
   # Maximum wait for the UFS in the check before a change, and for readers with `serveStaleMetadata`.
+  # Without that setting, a change that keeps content gets at least 15 s.
   syncWaitMs: 5s
   # Age at which Weir deletes unused hidden files in a UFS. It must exceed the longest pause in the
   # write-back of any other cluster or overlapping mount that writes there.

@@ -81,8 +81,8 @@ export const masterSchema = z.strictObject({
    */
   serveStaleMetadata: z.boolean().default(false),
   /**
-   * Maximum wait for the UFS before a change that keeps no content, and for all calls with
-   * `serveStaleMetadata`.
+   * Maximum wait for the UFS in the check before a change, and for readers with
+   * `serveStaleMetadata`. Without that setting, a change that keeps content gets at least 15 s.
    */
   syncWaitMs: measure(duration, 0, 3_600_000).prefault("5s"),
   /**

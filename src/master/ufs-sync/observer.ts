@@ -17,7 +17,7 @@
  * Invariant: an unreachable UFS removes no metadata that is already loaded.
  */
 import { hasCode } from "../../lib/errors.ts";
-import type { InodeId, MountId } from "../../lib/ids.ts";
+import type { InodeId } from "../../lib/ids.ts";
 import type { Logger } from "../../lib/logger.ts";
 import type { Slots } from "../../lib/slots.ts";
 import { refusedNameCodes } from "../../rpc/protocol/conflicts.ts";
@@ -133,8 +133,7 @@ export class UfsObserver {
     this.#prefetch = new ListingPrefetch({ ...options, listings });
     this.attributes = new Attributes({ ...requests, reconciler, history, firstReads, batcher });
     this.properties = new Properties({ ...requests, reconciler, waits });
-    const isRemote = (mountId: MountId) => lister.isRemote(mountId);
-    this.writeChecks = new WriteChecks({ reader, clock, cached, waits, reconciler, isRemote });
+    this.writeChecks = new WriteChecks({ reader, clock, cached, waits, reconciler });
     const [attributes, slots] = [this.attributes, new Map<string, Slots>()];
     const forPaths = { ...requests, ...commits, cached, history, attributes, slots };
     this.loadPaths = (paths: readonly PathToLoad[], how: LoadPathsOptions, signal: AbortSignal) =>

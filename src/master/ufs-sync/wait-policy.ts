@@ -5,6 +5,7 @@
  * 1. A reader of expired metadata gets the UFS's response or an error, unless `servesStale` is set.
  * 2. A caller that can go on with cached metadata waits at most `syncWaitMs`, and gets no error.
  *    It waits longer while the mount's rate limit delays lookups, because that UFS is not failing.
+ *    A check that `keepsContent` waits up to `contentWaitMs`, unless `servesStale` is set.
  * 3. After a failure or a timeout, further such callers skip the same work for a while.
  * 4. A reader that `survivesOutage` gets expired metadata only after a request has failed. The worker
  *    fails one that has no response for `workerTimeoutMs`, so a UFS that is merely slow delays the reader.
@@ -31,6 +32,11 @@ const outageWaitMs = 20_000;
  * error reach the client before that gives up.
  */
 const workerTimeoutMs = 10_000;
+/**
+ * The wait of a check that `keepsContent`. It outlasts any response that a worker waits for. It is limited
+ * because the session's later changes queue behind it, and the client's call times out after 30 s.
+ */
+const contentWaitMs = 1.5 * workerTimeoutMs;
 /** A failure that comes this long after the previous one belongs to another outage. */
 const outageGapMs = 60_000;
 const maxPaused = 10_000;
@@ -74,7 +80,12 @@ interface OptionalWork {
   readonly refreshes?: string;
   /** Returns true if the work is slow only because there is much of it. */
   readonly hasProgress?: () => boolean;
+  /** Marks a check whose omission could turn an append or a partial overwrite into a conflict. */
+  readonly keepsContent?: boolean | undefined;
 }
+
+/** Checks that keep content pause on their own, because the others also give up on a UFS that is only slow. */
+const patientKey = (mountId: MountId) => `content ${mountId}`;
 
 /** All times are monotonic. */
 export class WaitPolicy {
@@ -96,10 +107,6 @@ export class WaitPolicy {
 
   constructor(options: WaitPolicyOptions) {
     this.#options = options;
-  }
-
-  get servesStale(): boolean {
-    return this.#options.servesStale === true;
   }
 
   /** Whether a UFS holds up a reader, or has just done so. Its client then keeps waiting. */
@@ -136,8 +143,9 @@ export class WaitPolicy {
     work: () => Promise<T>,
     signal: AbortSignal,
   ): Promise<T | undefined> {
-    const { clock, logger } = this.#options;
-    if (this.servesStale || refresh.mayBeStale === true) return this.attempt(refresh, work, signal);
+    const { clock, logger, servesStale } = this.#options;
+    if (servesStale === true || refresh.mayBeStale === true)
+      return this.attempt(refresh, work, signal);
     const { mountId, refreshes, isRemote, survivesOutage = false } = refresh;
     if (survivesOutage && clock.monotonicMs() < (this.#downUntilMs.get(refreshes) ?? 0))
       return undefined;
@@ -193,18 +201,21 @@ export class WaitPolicy {
    * that it is given aborts if the caller stops waiting. Rejects only if `signal` aborts.
    */
   async attempt<T>(
-    { mountId, refreshes, hasProgress }: OptionalWork,
+    { mountId, refreshes, hasProgress, keepsContent }: OptionalWork,
     work: (signal: AbortSignal) => Promise<T>,
     signal: AbortSignal,
   ): Promise<T | undefined> {
-    const { clock, logger, syncWaitMs } = this.#options;
-    const [key, isRefresh] = [refreshes ?? mountId, refreshes !== undefined];
+    const { clock, logger, syncWaitMs, servesStale } = this.#options;
+    const isRefresh = refreshes !== undefined;
+    const isPatient = keepsContent === true && servesStale !== true;
+    const waitMs = isPatient ? Math.max(syncWaitMs, contentWaitMs) : syncWaitMs;
+    const key = refreshes ?? (isPatient ? patientKey(mountId) : mountId);
     const startMs = clock.monotonicMs();
     if (startMs < (this.#pausedUntilMs.get(key) ?? 0)) return undefined;
     const pause = () => {
       const nowMs = clock.monotonicMs();
       const pauseMs = isRefresh ? refreshBackoffMs : checkBackoffFactor * (nowMs - startMs);
-      this.#pausedUntilMs.set(key, nowMs + pauseMs);
+      this.#pausedUntilMs.set(key, nowMs + Math.max(pauseMs, isPatient ? refreshBackoffMs : 0));
     };
     let isEnded = false;
     const run = async (limit: AbortSignal) => {
@@ -218,7 +229,9 @@ export class WaitPolicy {
         }
         return result;
       } catch (thrown) {
-        if (isRefresh || !signal.aborted) pause();
+        // A refusal may concern a single name, which must not cost other appends their check.
+        const isDown = hasCode(thrown, "Unavailable", "DeadlineExceeded", "Busy");
+        if (isRefresh || (!signal.aborted && (!isPatient || isDown || limit.aborted))) pause();
         const { code, message: error } = toWeirError(thrown, "Cannot read the UFS");
         const level = isRefresh && code !== "NotLeader" ? "warn" : "debug";
         logger[level]({ mountId, refreshes, error }, servingCached);
@@ -229,10 +242,10 @@ export class WaitPolicy {
     };
     const isBrief = isRefresh && this.isSilent(mountId);
     const result = await this.within(
-      Math.min(syncWaitMs, isBrief ? silentWaitMs : Infinity),
+      Math.min(waitMs, isBrief ? silentWaitMs : Infinity),
       run,
       signal,
-      () => !isBrief && syncWaitMs > 0 && this.#options.rateLimits?.delaysLookups(mountId),
+      () => !isBrief && waitMs > 0 && this.#options.rateLimits?.delaysLookups(mountId),
     );
     if (isEnded) return result;
     if (isRefresh) {
@@ -289,6 +302,7 @@ export class WaitPolicy {
   /** Makes callers wait in full again for a mount whose UFS responds. */
   resume(mountId: MountId): void {
     this.#pausedUntilMs.delete(mountId);
+    this.#pausedUntilMs.delete(patientKey(mountId));
     this.#silentMounts.delete(mountId);
   }
 }

@@ -3,14 +3,13 @@
  * the latest content. Changes that keep no content, such as an exclusive create or a rename, trust
  * what Weir has learned within the sync interval.
  *
- * A change that keeps content waits for a slow or unreachable UFS as a reader does (wait-policy.ts). Any
- * other goes ahead after `syncWaitMs`, and all do if the UFS refuses the lookup. Write-back still does not
- * overwrite an outside change, because it uses conditional writes.
+ * This is best effort. A change that keeps content waits longer for a slow UFS than others do (wait-policy.ts).
+ * If the UFS or all workers are unavailable, every change goes ahead. Write-back still does not overwrite an
+ * outside change, because it uses conditional writes.
  */
 import type { Clock } from "../../lib/clock.ts";
 import { lru } from "../../lib/collections/lru.ts";
-import { hasCode } from "../../lib/errors.ts";
-import type { InodeId, MountId } from "../../lib/ids.ts";
+import type { InodeId } from "../../lib/ids.ts";
 import { capabilitiesOf } from "../../lib/ufs-capabilities.ts";
 import { changesRights } from "../../rpc/inode-rules/rights.ts";
 import type { Command } from "../../rpc/protocol/commands.ts";
@@ -67,10 +66,9 @@ interface WriteChecksOptions {
   readonly waits: WaitPolicy;
   readonly reconciler: Reconciler;
   readonly clock: Clock;
-  readonly isRemote: (mountId: MountId) => boolean;
 }
 
-/** The methods that take a `signal` reject if it aborts, or if content depends on a missing local disk. */
+/** The methods that take a `signal` reject only if it aborts. */
 export class WriteChecks {
   readonly #options: WriteChecksOptions;
   /** Monotonic time of each file's last check at open. */
@@ -130,31 +128,17 @@ export class WriteChecks {
     return linksOf(reader, inode).length >= Math.max(1, links.length);
   }
 
-  /** Syncs a name, unless its directory is being renamed. */
+  /** Syncs a name, unless its directory is being renamed or the UFS does not respond. */
   async checkName(
     { keepsMissing, keepsContent, ...link }: NameToCheck,
     signal: AbortSignal,
   ): Promise<void> {
-    const { reader, cached, waits, reconciler, isRemote } = this.#options;
+    const { reader, cached, waits, reconciler } = this.#options;
     const mountId = inodeOf(reader, link.parent)?.mountId;
     if (mountId === undefined || mountOf(reader, mountId)?.readOnly !== false) return;
     if (cached.isMoving(link.parent)) return;
     const sync = (limit: AbortSignal) => reconciler.syncName(link, { keepsMissing }, limit);
-    if (keepsContent !== true || waits.servesStale) {
-      await waits.attempt({ mountId }, sync, signal);
-      return;
-    }
-    const refreshes = `directory ${link.parent}`;
-    try {
-      await waits.refresh(
-        { mountId, refreshes, isRemote: () => isRemote(mountId) },
-        () => sync(signal),
-        signal,
-      );
-    } catch (thrown) {
-      // Credentials may allow writing a name, but not reading it.
-      if (signal.aborted || hasCode(thrown, "Unavailable", "NotLeader")) throw thrown;
-    }
+    await waits.attempt({ mountId, keepsContent }, sync, signal);
   }
 
   /** Adds a check of a directory's own rights, which decide who may change or move it. */

@@ -4,6 +4,7 @@ import { type ErrorCode, hasCode, WeirError } from "../../../src/lib/errors.ts";
 import { rootInodeId, rootMountId } from "../../../src/lib/ids.ts";
 import { UfsObserver } from "../../../src/master/ufs-sync/observer.ts";
 import { WaitPolicy } from "../../../src/master/ufs-sync/wait-policy.ts";
+import { workersOf } from "../../../src/master/state/core/queries.ts";
 import type { WritebackOp } from "../../../src/master/state/core/records/writeback.ts";
 import type { Task } from "../../../src/rpc/protocol/tasks.ts";
 import type { TaskResult } from "../../../src/rpc/protocol/worker/task-results.ts";
@@ -521,22 +522,47 @@ describe("UfsObserver", () => {
       assert.equal(fixture.machine.inode(rootInodeId).mode & 0o777, 0o700);
     });
 
-    it("makes the check before an append wait through an outage", async () => {
+    const log = { parent: rootInodeId, name: "log" };
+    const checkAppend = () => observer.writeChecks.checkNew(log, never);
+
+    it("makes an append wait for a slow UFS that other checks have given up on", async () => {
+      const other = observer.writeChecks.checkName({ ...log, name: "other" }, never);
+      await eventually("the store to be asked", () => answers.length > 0);
+      fixture.clock.advance(1000);
+      await Promise.all([other, answer()]);
       let isAnswered = false;
-      const link = { parent: rootInodeId, name: "log" };
-      const check = observer.writeChecks.checkNew(link, never).then(() => (isAnswered = true));
+      const check = checkAppend().then(() => (isAnswered = true));
       await eventually("the store to be asked", () => answers.length > 0);
       fixture.clock.advance(9000);
-      await answer("DeadlineExceeded");
-      await eventually("a retry", () => (fixture.clock.advance(1000), answers.length > 0));
+      await nextTurn();
       assert(!isAnswered);
       await Promise.all([check, answer()]);
     });
 
-    it("lets an append go ahead if the UFS refuses the check", async () => {
-      const link = { parent: rootInodeId, name: "log" };
-      await Promise.all([observer.writeChecks.checkNew(link, never), answer("PermissionDenied")]);
-      assert.equal(answers.length, 0);
+    for (const outage of ["Unavailable", "DeadlineExceeded", "Busy", "silence"] as const) {
+      it(`lets appends go ahead after one request that ends in ${outage}`, async () => {
+        const first = checkAppend();
+        await eventually("the store to be asked", () => answers.length > 0);
+        if (outage === "silence") fixture.clock.advance(15_000);
+        else await answer(outage);
+        await first;
+        answers.pop()?.();
+        await checkAppend();
+        assert.equal(answers.length, 0);
+        fixture.clock.advance(60_000);
+        await Promise.all([checkAppend(), answer()]);
+      });
+    }
+
+    it("lets an append go ahead without a live worker", async () => {
+      for (const { id } of workersOf(fixture.machine.state))
+        fixture.machine.done({ kind: "workerLost", worker: id });
+      await checkAppend();
+    });
+
+    it("lets an append go ahead if the UFS refuses the check, and checks the next", async () => {
+      await Promise.all([checkAppend(), answer("PermissionDenied")]);
+      await Promise.all([checkAppend(), answer()]);
     });
 
     it("goes on while the UFS is down, and waits again when it is back", async () => {

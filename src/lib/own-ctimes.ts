@@ -38,6 +38,11 @@ export const ctimeRecord = struct({
 });
 export type CtimeRecord = Infer<typeof ctimeRecord>;
 
+/** Returns whether all times of a record are decimal numbers, which the functions below rely on. */
+export function isWellFormed({ spans }: CtimeRecord): boolean {
+  return spans.flatMap(({ fromNs, toNs }) => [fromNs, toNs]).every((ns) => /^-?\d{1,30}$/.test(ns));
+}
+
 /** Only the latest span can explain the present ctime. Earlier ones wait for a late record between them. */
 const maxSpans = 8;
 const localFile = /^(?:[a-z0-9-]+:)?(\d+--?\d+)-(\d+--?\d+)-(-?\d+)$/;

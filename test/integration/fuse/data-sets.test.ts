@@ -204,20 +204,20 @@ describe("a data set [needs: fuse] [needs: root]", function () {
   });
 
   it("ends a rollback only by a sync of its own root", async () => {
-    await admin.mkdir("/above");
-    await fs.mkdir(inUfs("kept"), { recursive: true });
-    await fs.writeFile(inUfs("kept/f"), "f");
-    await command("fs", "mount", "/above/kept", `file://${inUfs("kept")}`, "--immutable");
-    await fs.writeFile(inUfs("kept/bad"), "bad");
-    await admin.sync("/above/kept");
-    await admin.dataSets.rollBack("/above/kept");
-    await refuses(/would end its rollback to generation 1/, "fs", "sync", "/above/kept/f");
-    assert.match(await command("fs", "sync", "-r", "/above"), /stays rolled back to generation 1/);
-    assert.equal(await command("data-set", "files", "/above/kept"), "/above/kept/f\n");
-    await fs.rm(inUfs("kept/bad"));
-    await admin.sync("/above/kept");
-    await fs.writeFile(inUfs("kept/good"), "good");
-    assert.equal((await admin.sync("/above/kept/f")).added, 1);
+    await admin.mkdir("/outer");
+    await fs.mkdir(inUfs("rolled"), { recursive: true });
+    await fs.writeFile(inUfs("rolled/f"), "f");
+    await command("fs", "mount", "/outer/rolled", `file://${inUfs("rolled")}`, "--immutable");
+    await fs.writeFile(inUfs("rolled/bad"), "bad");
+    await admin.sync("/outer/rolled");
+    await admin.dataSets.rollBack("/outer/rolled");
+    await refuses(/would end its rollback to generation 1/, "fs", "sync", "/outer/rolled/f");
+    assert.match(await command("fs", "sync", "-r", "/outer"), /stays rolled back to generation 1/);
+    assert.equal(await command("data-set", "files", "/outer/rolled"), "/outer/rolled/f\n");
+    await fs.rm(inUfs("rolled/bad"));
+    await admin.sync("/outer/rolled");
+    await fs.writeFile(inUfs("rolled/good"), "good");
+    assert.equal((await admin.sync("/outer/rolled/f")).added, 1);
   });
 
   it("fails to read a changed object until it is synced", async () => {

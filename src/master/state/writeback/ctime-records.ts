@@ -7,7 +7,12 @@
  */
 import { crc32 } from "../../../lib/codec/crc32.ts";
 import { list } from "../../../lib/codec/schema.ts";
-import { type CtimeRecord, ctimeRecord, mergeRecords } from "../../../lib/own-ctimes.ts";
+import {
+  type CtimeRecord,
+  ctimeRecord,
+  isWellFormed,
+  mergeRecords,
+} from "../../../lib/own-ctimes.ts";
 import type { CommandOf } from "../../../rpc/protocol/commands.ts";
 import type { PointReader } from "../../metastore/types.ts";
 import type { Context } from "../context/context.ts";
@@ -26,7 +31,8 @@ export function ctimeRecordOf(reader: PointReader, file: string): CtimeRecord | 
 }
 
 export function recordCtimes({ state }: Context, { records }: CommandOf<"recordCtimes">): void {
-  for (const record of records) {
+  // Records come from workers. Merging a malformed one would throw on every master, and dropping one is safe.
+  for (const record of records.filter(isWellFormed)) {
     const key = keyOf(record.file);
     const row = state.read(ctimeRow, key) ?? [];
     const earlier = row.find(({ file }) => file === record.file);

@@ -273,7 +273,11 @@ export class TreeProgress {
   put(restore?: Pick<TreeOp, "restored" | "restoreCursor">): void {
     Object.assign(this.#now, restore);
     const before = this.#before;
-    const { openDirectories, pendingFiles, done, scanned } = this;
+    const { openDirectories, pendingFiles } = this;
+    // Workers report these counts. One past the safe range could not be stored, which would stop every master.
+    const safe = (count: number) => saturatingAdd(count, 0);
+    const [done, scanned] = [safe(this.done), safe(this.scanned)];
+    Object.assign(this.#now, { matched: safe(this.#now.matched), failed: safe(this.#now.failed) });
     const left = openDirectories + pendingFiles;
     const state = before.state === "running" && left === 0 ? "done" : before.state;
     if (state !== before.state) this.failIfCutShort();
